@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from folkmoot.cluster import Cluster, ResourceInfo
 
 KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election"})
+DEPTH_MAX = 100
+"""So many locks are drawn below one another; what is deeper begins anew at the margin."""
 AT_ONCE = 100
 """So many are asked for at a time."""
 
@@ -118,6 +120,7 @@ def draw(locks: Sequence[Lock], tasks: Sequence[Task]) -> Iterator[str]:
     waited_for = {one.name: one for one in locks if one.waiting}
     below = {name for task in tasks for name in task.holds if waited_for.keys() & task.waits}
     drawn: set[str] = set()
+    tasks = list(tasks)
     for name in [
         *(one for one in waited_for if one not in below),
         *waited_for,
@@ -131,15 +134,18 @@ Branch = tuple[str, "list[Branch]"]
 
 
 def _branch(
-    lock: Lock, locks: Mapping[str, Lock], tasks: Sequence[Task], drawn: set[str]
+    lock: Lock, locks: Mapping[str, Lock], tasks: list[Task], drawn: set[str], depth: int = 0
 ) -> Branch:
     drawn.add(lock.name)
     waiters: list[Branch] = []
     for waiter in lock.waiters:
-        mine = [one for one in tasks if one.session == waiter.session and lock.name in one.waits]
+        mine = (one for one in tasks if one.session == waiter.session and lock.name in one.waits)
+        task = next(mine, None)  # a client's tasks wait in the order in which they said so
+        if task is not None:
+            tasks.remove(task)
         held = [
-            _branch(locks[name], locks, tasks, drawn)
-            for name in dict.fromkeys(name for task in mine for name in task.holds)
+            _branch(locks[name], locks, tasks, drawn, depth + 1)
+            for name in dict.fromkeys(task.holds if task is not None and depth < DEPTH_MAX else ())
             if name in locks and name not in drawn
         ]
         waiters.append((f"{waiter} waits, for {duration(waiter.seconds)}", held))

@@ -53,7 +53,8 @@ def ls(options: Options, prefix: str) -> int:
 @click.argument("name", type=NAME)
 @click.pass_obj
 def unlock(options: Options, name: str) -> int:
-    """Take the lock NAME from its holder, or holders, and print the tokens that have ended.
+    """Take the lock NAME from its holder, or holders, and print the tokens that have ended. Of an
+    election, depose the leader.
 
     The next in the queue has it at once, and the holder is told. Until it has heard so, both may be
     at work: only the token tells them apart. Exits with 1 where the lock is free.
@@ -63,7 +64,11 @@ def unlock(options: Options, name: str) -> int:
     async def use(cluster: Cluster) -> int:
         tokens: list[int] = []
         info = await look_up(cluster, name, options.timeout)
-        if info is not None and info.type_name in ("read_write_lock", "semaphore"):
+        if info is not None and info.type_name == "election":
+            leader = await cluster.election(name).leader(timeout=options.timeout)
+            if leader is not None and await cluster.election(name).evict(leader.number):
+                tokens = [leader.token]
+        elif info is not None and info.type_name in ("read_write_lock", "semaphore"):
             shared: Any = getattr(cluster, info.type_name)(name)
             holders = (await shared.describe(timeout=options.timeout)).holders
             tokens = [one.token for one in holders if await shared.evict(one.token)]

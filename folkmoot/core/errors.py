@@ -252,7 +252,8 @@ class SessionClosed(SessionEnded):
 class GrantLost(FolkmootError):
     """A grant ended before the guarded code did. The guarded code was cancelled.
 
-    `cause` says why ("expired", "closed", "released", "evicted", "deleted", "broken"), `index` is
+    `cause` says why ("expired", "closed", "released", "evicted", "handed over", "deleted",
+    "broken"), `index` is
     the log index that ended the grant where it is known, else 0. Work that the body sent before may
     have been applied.
     """

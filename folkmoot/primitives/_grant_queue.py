@@ -325,6 +325,11 @@ class GrantQueue:
         context.fulfilled(claim.session, request)
         return claim
 
+    def inherited_by(self, session: int) -> list[Claim]:
+        """Return what was handed over to a session, and no task of it has asked for yet."""
+        found = (self.inherited or {}).items()
+        return [one for (heir, _), mine in found if heir == session for one in mine.values()]
+
     def give_inherited(self, context: Context, session: int) -> list[Claim]:
         """Give what was handed over to a session to its tasks that wait already; return those."""
         given = []
@@ -456,7 +461,8 @@ class GrantQueue:
         self.waiting.size_bytes += claim.size_bytes
 
     def _grant(self, context: Context, claim: Claim, token: int = 0) -> None:
-        assert self.held + claim.part <= self.size, f"claim {claim.order} is granted what is held"
+        is_free = token or self.held + claim.part <= self.size
+        assert is_free, f"claim {claim.order} is granted what is held"
         claim.token = token or self.tokens.draw(context.index)
         if claim.request >> NUMBER_BITS:
             context.fulfilled(claim.session, claim.request)

@@ -75,8 +75,10 @@ class Freed:
     """Some do not hold any more."""
 
     tokens: tuple[int, ...]
-    cause: Literal["released", "expired", "evicted"]
-    """They gave it back; or their session ended; or an operator took it."""
+    cause: Literal["released", "expired", "evicted", "handed over"]
+    """They gave it back; or their session ended; or an operator took it; or another process took it
+    over, which Taken tells next.
+    """
     revision: int
 
 

@@ -91,6 +91,7 @@ class HeldMachine(WatchedMachine):
             claim = self._grants.adopt(context, request, part, value, ttl_ms)
             if claim is not None:
                 return claim.token
+            self._give_up_inherited(context)
         claim = self._grants.claim(
             context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
         )
@@ -98,6 +99,14 @@ class HeldMachine(WatchedMachine):
             return 0
         self.granted(context, [claim])
         return claim.token
+
+    def _give_up_inherited(self, context: Context) -> None:
+        """Give back what the calling session has taken over in other parts than it asks for now:
+        else it would wait for itself.
+        """
+        for claim in self._grants.inherited_by(context.session):
+            context.accept()
+            self._end(context, claim)
 
     def eject(self, context: Context, claim: Claim, cause: str) -> None:
         """End a claim against its owner's will, and tell the owner."""

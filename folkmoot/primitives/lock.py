@@ -76,8 +76,10 @@ class Lost:
     """The lock was taken from its holder."""
 
     token: int
-    cause: Literal["expired", "evicted"]
-    """The holder's session ended; or an operator broke the lock."""
+    cause: Literal["expired", "evicted", "handed over"]
+    """The holder's session ended; or an operator broke the lock; or another process took it over,
+    which Granted tells next.
+    """
     revision: int
 
 

@@ -337,9 +337,12 @@ class Queue(Proxy, Generic[V]):
         return found.ready + found.delayed
 
     async def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the first of those that can be delivered now, in order; they stay there."""
-        wanted = min(integer(count, "count", 1), NEXT_MAX)
-        found, _ = await self._read(QueueMachine.next, wanted, **options)
+        """Return the first of those that can be delivered now, in order; they stay there. Of large
+        ones it may be fewer, but one at least. `count` may be 1000.
+        """
+        if integer(count, "count", 1) > NEXT_MAX:
+            raise UsageError(f"next(count={count}): {NEXT_MAX} at most")
+        found, _ = await self._read(QueueMachine.next, count, **options)
         return [self._item(told) for told in found]
 
     async def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
