@@ -1,7 +1,8 @@
 """`python -m benchmarks.transactions`: a transaction over three maps beside a single write.
 
 Three servers with fsync on, in processes of their own. Both take turns, as absolute figures move
-with the machine; the last line of each workload has the ratio of the medians.
+with the machine; the last line of each workload has the ratio of the medians. The third in turn is
+the most that a transaction could reach: its three writes under way at once, and no transaction.
 """
 
 from __future__ import annotations
@@ -31,16 +32,20 @@ async def measure(url: str, seconds: float, repeats: int) -> None:
                 for one in maps:
                     t.do(one.set, key_of(worker, number), VALUE)
 
+        async def write_apart(worker: int, number: int) -> None:
+            await maps[worker % 3].set(key_of(worker // 3, number), VALUE)
+
         for name, writers in WRITERS.items():
-            rates: dict[str, list[float]] = {"write": [], "transaction": []}
-            for _ in range(repeats):
-                for kind, operation in (("write", write), ("transaction", transact)):
-                    latencies = await drive(operation, writers, seconds)
-                    rates[kind].append(len(latencies) / seconds)
-            single, several = (statistics.median(rates[kind]) for kind in rates)
+            kinds = (write, 1), (transact, 1), (write_apart, 3)
+            rates = [
+                [len(await drive(one, writers * by, seconds)) / by / seconds for one, by in kinds]
+                for _ in range(repeats)
+            ]
+            single, several, apart = map(statistics.median, zip(*rates, strict=True))
             print(
                 f"{name}: {single:,.0f} writes/s, {several:,.0f} transactions/s of three: "
-                f"{several / single:.2f} of the rate, {single / several:.2f} times the time"
+                f"{several / single:.2f} of the rate, {single / several:.2f} times the time "
+                f"(three writes without one: {apart / single:.2f} of the rate)"
             )
 
 

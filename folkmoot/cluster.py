@@ -70,6 +70,7 @@ from folkmoot.primitives.sorted_map import SortedMap
 from folkmoot.primitives.topic import Topic, TopicRetention
 from folkmoot.primitives.tree import Tree
 from folkmoot.primitives.value import Value
+from folkmoot.transaction import Transaction
 from folkmoot.transport.link import Transport
 from folkmoot.url import SCHEME
 
@@ -77,7 +78,6 @@ if TYPE_CHECKING:
     from folkmoot.explanation import Explanation
     from folkmoot.hand_over import HandOver
     from folkmoot.primitives._values import Codec, CodecName
-    from folkmoot.transaction import Transaction
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -509,8 +509,6 @@ class Cluster:
         They are sent when the body has ended, and not if that raises. Leaving raises what the one
         raises that was refused, and then none was done.
         """
-        from folkmoot.transaction import Transaction
-
         return Transaction(self._client, timeout)
 
     async def wait_any(

@@ -12,19 +12,21 @@ begins when the transaction ends, up to its command, and goes on with the answer
 from __future__ import annotations
 
 import types
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
 from folkmoot.core.client.together import Together
-from folkmoot.core.errors import FolkmootError, NotDone, UsageError
+from folkmoot.core.client_frames import REQUIRE
+from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
 from folkmoot.primitives._guarded_grant import Grant, release_together
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
+    from folkmoot.core.client.resource import Fence
     from folkmoot.core.types import Duration
 
 P = ParamSpec("P")
@@ -33,6 +35,8 @@ R = TypeVar("R")
 
 class Outcome(Generic[R]):
     """What an operation of a transaction has returned."""
+
+    __slots__ = ("_called", "_error", "_found")
 
     def __init__(self, operation: Callable[..., object], args: tuple[object, ...]) -> None:
         self._called = operation, args
@@ -55,66 +59,35 @@ class Outcome(Generic[R]):
         return f"<{title}: {self._found[0]!r}>" if self._found else f"<{title}>"
 
 
-class _Step(Generic[R]):
-    """One operation."""
-
-    def __init__(self, begin: Callable[[], Coroutine[Any, Any, R]], outcome: Outcome[R]) -> None:
-        self.outcome = outcome
-        self._begin = begin
-        self._rest: Coroutine[Any, Any, R] | None = None
-
-    def begin(self, together: Together) -> None:
-        """Let it run up to where it waits for the answer to its command."""
-        rest, before = self._begin(), len(together.calls)
-        try:
-            rest.send(None)
-        except StopIteration:
-            raise UsageError(f"{self.outcome!r} asks the cluster nothing") from None
-        if len(together.calls) != before + 1:
-            rest.close()
-            raise UsageError(f"{self.outcome!r} is no single command: do it outside")
-        self._rest = rest
-
-    async def finish(self) -> None:
-        """Let it go on with its answer."""
-        assert self._rest is not None, f"{self.outcome!r} was not begun"
-        self.outcome._found = (await _Continued(self._rest),)  # noqa: SLF001 - of this module
-
-    async def note(self) -> None:
-        """Let it go on, and keep what it raises for who looks at the outcome."""
-        try:
-            await self.finish()
-        except FolkmootError as error:
-            self.outcome._error = error  # noqa: SLF001 - of this module
-
-    def close(self) -> None:
-        """End it where it is."""
-        if self._rest is not None:
-            self._rest.close()
-
-
-class _Continued(Awaitable[R]):
-    """A coroutine that has run for a while."""
-
-    def __init__(self, rest: Coroutine[Any, Any, R]) -> None:
-        self._rest = rest
-
-    def __await__(self) -> Generator[Any, None, R]:
-        return (yield from self._rest.__await__())
+_Begun = list[tuple[Outcome[Any], Coroutine[Any, Any, Any]]]
+"""Operations that wait for the answers to their commands."""
 
 
 @types.coroutine
-def _pause() -> Generator[None, None, None]:
-    yield
+def _finish(begun: _Begun) -> Generator[Any, None, None]:
+    """Let each go on with its answer. (`await` refuses a coroutine that has run for a while.)"""
+    for outcome, rest in begun:
+        try:
+            outcome._found = ((yield from rest.__await__()),)  # noqa: SLF001 - of this module
+        except FolkmootError as error:
+            outcome._error = error  # noqa: SLF001 - of this module
 
 
 class _Later(Waiter[Any]):
     """Waits outside of any event loop, until somebody lets it go on, who has the answer by then."""
 
-    async def wait(self) -> Any:
-        if not self.done:
-            await _pause()
-        return await super().wait()
+    __slots__ = ()
+
+    @types.coroutine
+    def wait(self) -> Generator[Any, None, Any]:  # type: ignore[override]  # awaited all the same
+        yield
+        if self.done and self._error is None:
+            return self._value
+        return (yield from super().wait().__await__())
+
+
+async def _require(client: Client, grant: Fence) -> None:
+    await client.directory.command(REQUIRE, fence=grant)
 
 
 @instead({"with": "async with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
@@ -127,7 +100,7 @@ class Transaction:
     def __init__(self, client: Client, timeout: Duration | None = None) -> None:
         self._client = client
         self._timeout = timeout
-        self._steps: list[_Step[Any]] = []
+        self._steps: list[tuple[Outcome[Any], Callable[[], Coroutine[Any, Any, Any]]]] = []
         self._is_over = False
 
     def do(
@@ -139,8 +112,8 @@ class Transaction:
         """Do an operation with all others: the method itself, and what it takes.
 
         Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
-        `value` once the transaction is done. It has to be a single command; one resource takes
-        one of them, and a map one per key.
+        `value` once the transaction is done. It has to be a single command, and sees what those
+        before it do.
         """
         if self._is_over:
             raise UsageError("this transaction is over: make a new one")
@@ -148,12 +121,16 @@ class Transaction:
             raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
         if options.get("timeout") is not None:
             raise UsageError("do(..., timeout=): give it to all: cluster.transaction(timeout=...)")
-        outcome = Outcome[R](operation, args)
+        outcome: Outcome[R] = Outcome(operation, args)
         owner: Any = getattr(operation, "__self__", None)
         if isinstance(owner, Grant) and operation == owner.release:
             operation = partial(release_together, owner)  # type: ignore[assignment]  # one command
-        self._steps.append(_Step(partial(operation, *args, **options), outcome))
+        self._steps.append((outcome, partial(operation, *args, **options)))
         return outcome
+
+    def require(self, grant: Fence) -> None:
+        """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
+        self.do(_require, self._client, grant)._called = Transaction.require, (grant,)  # noqa: SLF001
 
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:
@@ -172,22 +149,35 @@ class Transaction:
 
     async def _commit(self) -> None:
         """Send all, and wait. Raises what the operation raises that was refused."""
-        steps = self._steps
+        begun: _Begun = []
         try:
             with Together(self._client, waiter=_Later) as together:
-                for step in steps:
-                    step.begin(together)
+                for outcome, begin in self._steps:
+                    rest = begin()
+                    if type(rest) is not types.CoroutineType:
+                        raise UsageError(f"{outcome!r} is nothing to await: do it outside")
+                    begun.append((outcome, rest))
+                    try:
+                        rest.send(None)  # up to where it waits for the answer to its command
+                    except StopIteration:
+                        raise UsageError(f"{outcome!r} asks the cluster nothing") from None
+                    if len(together.calls) != len(begun):
+                        raise UsageError(f"{outcome!r} is no single command: do it outside")
             refused = await together.refused(self._timeout)
-            for step in steps:  # also those that were not done: a grant that was given back is held
-                await step.note()
-            if refused is not None:
-                outcome = steps[refused].outcome
-                error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
-                error.add_note(f"by {outcome!r}: so nothing of this transaction was done")
-                raise error
-        finally:
-            for step in steps:
-                step.close()
+            await _finish(begun)  # also those that were not done: a grant is held again then
+        except BaseException:
+            for _, rest in begun:
+                rest.close()
+            raise
+        if refused is not None:
+            outcome = begun[refused][0]
+            error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
+            error.add_note(f"by {outcome!r}: so nothing of this transaction was done")
+            raise error
+        for call in together.calls:
+            if type(call.error) is ResourceBroken:
+                call.error.add_note("all that this transaction had changed before is broken, too")
+                raise call.error
 
 
 def _title(operation: Callable[..., object], args: tuple[object, ...]) -> str:

@@ -51,6 +51,8 @@ UNSERVED = "unserved"
 """A client has lost its session as no server answered."""
 TOGETHER_MAX = 100
 """So many commands can be done all, or none."""
+REQUIRE = "require"
+"""The command of the directory that is nothing but its fence."""
 EXISTING = 0
 """In place of a type's version: what is asked by name is done only where the resource exists."""
 

@@ -14,9 +14,9 @@ and says what a user may rely on.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import islice
-from typing import Annotated, Any, ClassVar, TypedDict
+from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import ConfigError, OutOfBounds
 from folkmoot.core.state.machine import Context, QueryContext, command, query
@@ -137,6 +137,11 @@ class CounterMachine(WaitingMachine):
             "watchers": len(watchers),
             "watched_by": [(one, name(one)) for one in watchers[:LISTED_MAX]],
         }
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the value."""
+        empty._value = self._value
+        return all(name in ("add", "set", "compare_and_set") for name, _ in commands)
 
     def is_empty(self) -> bool:
         """Say whether the counter has its first value, and nobody waits."""

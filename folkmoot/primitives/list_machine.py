@@ -12,8 +12,8 @@ All of it is one record of a compaction, so it is bounded in bytes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import LimitExceeded, OutOfBounds
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
@@ -112,6 +112,11 @@ class ListMachine(WatchedMachine):
     def index(self, context: QueryContext, value: bytes) -> int | None:
         """Return where a value is first; None: nowhere."""
         return self._values.index(value) if value in self._values else None
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the values."""
+        empty._values, empty._size_bytes = self._values.copy(), self._size_bytes
+        return all(name in ("insert", "set", "pop", "remove", "clear") for name, _ in commands)
 
     def is_empty(self) -> bool:
         """Say whether there is no value."""

@@ -304,6 +304,14 @@ class Map(Proxy, Generic[V]):
         """
         return await self._try(MapMachine.touch, self._key(key), time_to_live(ttl), **options)
 
+    async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
+        """Raise ConditionFailed unless a key has this version, 0 being that of an absent one.
+
+        For a transaction that relies on a key and does not change it.
+        """
+        version = integer(if_version, "if_version", 0)
+        await self._write(MapMachine.check, self._key(key), version, **options)
+
     async def modify(
         self,
         key: str,

@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence, Set
 from itertools import islice, takewhile
-from typing import Annotated, Any, ClassVar, TypedDict, cast
+from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.sorted_keys import SortedKeys
@@ -110,7 +110,7 @@ class MapMachine(SubscribedMachine):
     """
 
     type_name = "map"
-    of_one_key: ClassVar[Set[str]] = SETS | {"touch", "delete", "pop"}
+    of_one_key: ClassVar[Set[str]] = SETS | {"touch", "delete", "pop", "check"}
     """Commands that look at their key alone."""
     can_be_tried = True
     keys_watched = None
@@ -127,10 +127,27 @@ class MapMachine(SubscribedMachine):
         self._owners: dict[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
 
-    def keys_touched(self, name: str, args: list[Any]) -> Collection[str] | None:
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the keys that the commands look at."""
+        for name, args in commands:
+            keys = self.keys_of(name, args)
+            if keys is None:
+                return False
+            for key in keys:
+                if key in self._values and key not in empty._values:
+                    empty._keys.add(key)
+                    empty._values[key] = self._values[key]
+                    empty._versions[key] = self._versions[key]
+                    if key in self._owners:
+                        empty._own(key, self._owners[key])
+        empty._subscriptions = self._subscriptions
+        return True
+
+    def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
         """Return the keys of a command that looks at no others."""
         if name == "set_many":
             return cast("dict[str, bytes]", args[0]).keys()
+        # Whether a session may own a key depends on how many others it owns.
         is_of_one = name in self.of_one_key and not owner_in(name, args)
         return [args[0]] if is_of_one else None
 
@@ -223,6 +240,13 @@ class MapMachine(SubscribedMachine):
                 self._limit(context, key, ttl, count + ordinal)
             self._put(context, key, value, self._values.get(key), ordinal)
         return context.index
+
+    @command
+    @frees
+    def check(self, context: Context, key: str, if_version: Version) -> None:
+        """Change nothing, but be refused unless a key has this version: a condition."""
+        self._check_version(key, if_version)
+        context.accept()
 
     @command
     def touch(self, context: Context, key: Key, ttl: Milliseconds = FOREVER) -> int | None:

@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice
 from operator import attrgetter
-from typing import Annotated, Any, ClassVar, TypedDict
+from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
 from folkmoot.core.state.machine import (
@@ -118,6 +118,8 @@ class QueueMachine(Machine):
         self._waits: WaitList[bool] = WaitList()
         self._absent: set[int] = set()
         """In a restore: items that are delivered."""
+        self._left_out = 0
+        """In a draft: how many items take room beside those that it has."""
 
     @command
     def put(
@@ -317,6 +319,17 @@ class QueueMachine(Machine):
         """Up to the last fencing token."""
         return self._tokens.last
 
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the items that are acknowledged, and count the others."""
+        for name, args in commands:
+            if name == "ack" and args[0] in self._delivered:
+                session, request, item = empty._delivered[args[0]] = self._delivered[args[0]]
+                empty._takers.setdefault(session, {})[request] = args[0]
+                empty._items[item] = Item(item, item, b"", 0, "", item)
+        empty._size = self._size
+        empty._left_out = len(self._items) - len(self._dead) - len(empty._items)
+        return all(name in ("put", "ack") for name, _ in commands)
+
     def idle(self) -> bool:
         """Say whether there is no item, nobody waits for one, and the limits are the first ones."""
         has_changed = self._limits != (self._size, self._attempts)
@@ -441,7 +454,7 @@ class QueueMachine(Machine):
         return self._items[item]
 
     def _check_room(self) -> None:
-        if len(self._items) - len(self._dead) >= self._size:
+        if len(self._items) + self._left_out - len(self._dead) >= self._size:
             raise LimitExceeded(f"the queue has {self._size} items, which is its size")
 
     def _is_spent(self, item: Item) -> bool:

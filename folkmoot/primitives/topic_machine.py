@@ -30,7 +30,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from heapq import nsmallest
-from typing import Annotated, Any, ClassVar, TypedDict
+from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 import attrs
 
@@ -283,6 +283,15 @@ class TopicMachine(SubscribedMachine):
     def stays_until(self) -> int:
         """Up to the last fencing token."""
         return self._tokens.last
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the newest revision, and the cursors that are moved."""
+        empty._messages.restore(self._messages.head, self._messages.head)
+        for cursor in dict.fromkeys(args[0] for name, args in commands if name == "acknowledge"):
+            found = self._cursors.get(cursor)
+            if found is not None:
+                empty._cursors.add(cursor, Cursor(found.acknowledged, found.grants))
+        return all(name in ("publish", "acknowledge") for name, _ in commands)
 
     def idle(self) -> bool:
         """Say whether nothing was ever published, and there is no subscription or cursor."""

@@ -10,7 +10,9 @@ Pure: no I/O, no clock, no randomness. `tree.py` is the other half, and checks t
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from itertools import islice, takewhile
+from typing import Any
 
 from folkmoot.core.errors import ConditionFailed, LimitExceeded
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
@@ -35,8 +37,13 @@ class TreeMachine(MapMachine):
 
     type_name = "tree"
     can_be_tried = True
-    of_one_key = frozenset[str]()  # a node depends on its parent
     is_proven = True
+
+    def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
+        """Return the nodes of a command that looks at no others: a new one needs its parent."""
+        if name == "grow" and not any(args[2:]):
+            return [args[0], args[0].rpartition("/")[0]]
+        return super().keys_of(name, args)
 
     @command
     def grow(self, context: Context, path: Key, value: Value, owner: Owner = NOBODY) -> int | None:

@@ -269,6 +269,13 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         """
         return self._run(lambda: self._async.touch(key, ttl, **options))
 
+    def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
+        """Raise ConditionFailed unless a key has this version, 0 being that of an absent one.
+
+        For a transaction that relies on a key and does not change it.
+        """
+        self._run(lambda: self._async.check(key, if_version=if_version, **options))
+
     def modify(
         self,
         key: str,
@@ -1509,7 +1516,9 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         return self._run(lambda: self._async.size(**options))
 
     def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the first of those that can be delivered now, in order; they stay there."""
+        """Return the first of those that can be delivered now, in order; they stay there. Of large
+        ones it may be fewer, but one at least. `count` may be 1000.
+        """
         return self._run(lambda: self._async.next(count, **options))
 
     def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:

@@ -10,8 +10,10 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.usage_hints import instead
 from folkmoot.sync.grant import Grant, counterpart_of
 from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.reader import Consumer, Delivery
 
 if TYPE_CHECKING:
+    from folkmoot.core.client.resource import Fence
     from folkmoot.core.types import Duration
     from folkmoot.transaction import Outcome
 
@@ -34,16 +36,20 @@ class Transaction:
         """Do an operation with all others: the method itself, and what it takes.
 
         Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
-        `value` once the transaction is done. It has to be a single command; one resource takes
-        one of them, and a map one per key.
+        `value` once the transaction is done. It has to be a single command, and sees what those
+        before it do.
         """
         owner = getattr(operation, "__self__", None)
-        if not isinstance(owner, Proxy | Grant):
+        if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
             raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
         how = {name: counterpart_of(value) for name, value in options.items()}
         outcome: Outcome[R] = self._async.do(counterpart, *args, **how)
         return outcome
+
+    def require(self, grant: Fence) -> None:
+        """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
+        self._async.require(grant)
 
     def __enter__(self) -> Self:
         self._cluster.run(self._async.__aenter__)

@@ -16,6 +16,7 @@ from folkmoot.testing import Simulation, simulate
 from folkmoot.transaction import Transaction
 from folkmoot.transport.tcp import TcpTransport
 from tests.core.standalone import Standalone
+from tests.core.state.test_together import Stock
 from tests.primitives.live import live
 
 pytestmark = pytest.mark.anyio
@@ -90,8 +91,8 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
         await sold.add(1)
 
         wrong: list[tuple[type[Exception], str, list[tuple[Any, ...]]]] = [
-            (folkmoot.CommandError, "one for each key", [(sold.add, 1), (sold.add, 1)]),
-            (folkmoot.CommandError, "one for each key", [(stock.set, "a", 1), (stock.delete, "a")]),
+            (folkmoot.CommandError, "give it one of them", [(stock.set, "a", 1), (stock.clear,)]),
+            (folkmoot.UsageError, "nothing to await", [(sold.add, 1), (stock.watch,)]),
             (folkmoot.UsageError, "a read", [(sold.add, 1), (stock.get, "a")]),
             (folkmoot.UsageError, "give the method itself", [(3,)]),
             (folkmoot.UsageError, "whole number", [(sold.add, "x")]),
@@ -110,6 +111,65 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
         async with cluster.transaction():
             pass
         assert await sold.get() == 1
+
+
+async def test_each_sees_those_before_it() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        left, tree = cluster.counter("left", bounds=(0, None)), cluster.tree("t")
+        jobs, news = cluster.queue("jobs", size=2), cluster.topic("news")
+        await left.set(1)
+        await jobs.put("whole")
+        with pytest.raises(folkmoot.OutOfBounds):
+            async with cluster.transaction() as t:
+                t.do(left.add, -1)
+                t.do(left.add, -1)
+        with pytest.raises(folkmoot.LimitExceeded, match="has 2 items"):
+            async with cluster.transaction() as t:
+                t.do(jobs.put, "second")
+                t.do(jobs.put, "third")
+        async with jobs.take() as task, cluster.transaction() as t:
+            t.do(task.release)
+            for half in ("left", "right"):
+                t.do(jobs.put, half)
+                t.do(news.publish, half)
+            t.do(tree.create, "/a", 1)
+            t.do(tree.create, "/a/b", 2)
+            t.do(left.add, 2)
+            rest = t.do(left.add, -3)
+        assert (rest.value, await jobs.size(), await tree.get("/a/b")) == (0, 2, 2)
+
+
+async def test_conditions_change_nothing_and_are_named_when_they_fail() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        prices, sold = cluster.map("prices"), cluster.counter("sold")
+        version, held = await prices.set("apples", 3), await cluster.lock("till").acquire()
+
+        async def sell() -> None:
+            async with cluster.transaction() as t:
+                t.do(sold.add, 1)
+                t.require(held)
+                t.require(held)
+                t.do(prices.check, "apples", if_version=version)
+
+        await sell()
+        await sell()
+        await prices.set("apples", 4)
+        with pytest.raises(folkmoot.ConditionFailed, match=r"prices.*check\('apples'\)"):
+            await sell()
+        await held.release()
+        with pytest.raises(folkmoot.Fenced, match=r"require\(<Grant of the lock 'till'"):
+            await sell()
+        assert await sold.get() == 2
+
+
+async def test_a_machine_that_fails_in_the_middle_is_raised() -> None:
+    """Reproduces a transaction that ended as if all had been done."""
+    async with folkmoot.open("memory://", machines=[Stock]) as cluster:
+        stock: Any = cluster.resource(Stock, "s")
+        with pytest.raises(folkmoot.ResourceBroken):
+            async with cluster.transaction() as t:
+                t.do(stock.command, Stock.change, 1, "fails when it is done")
+                t.do(cluster.counter("c").add)
 
 
 async def test_a_condition_that_does_not_hold_is_a_refusal() -> None:
@@ -330,6 +390,16 @@ async def test_of_threads() -> None:
                 with cluster.transaction() as t:
                     t.do(grant.release)
                 assert not grant.held
+                with pytest.raises(folkmoot.Fenced), cluster.transaction() as t:
+                    t.require(grant)
+                sales = cluster.topic("sales")
+                revision = sales.publish("apple")
+                with sales.cursor("books", since=0, auto_ack=False) as messages:
+                    message: Any = next(messages)
+                    with cluster.transaction() as t:
+                        t.do(sales.publish, "booked")
+                        t.do(message.ack)
+                assert sales.describe().cursors[0].acknowledged == revision
                 with pytest.raises(folkmoot.UsageError, match="give the method itself"):
                     cluster.transaction().do(print)
                 with pytest.raises(folkmoot.ConditionFailed), cluster.transaction() as t:

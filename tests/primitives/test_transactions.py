@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import itertools
+from functools import partial
 from random import Random
 from typing import Any
 
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import Client, Log
 from tests.tables import TABLES, drawn
@@ -27,7 +28,7 @@ class Twins:
         self.clients = [[log.client(timeout_ms=1 << 30) for _ in range(2)] for log in self.logs]
         self.kinds = kinds
         configs = [self.random.choice(TABLES[kind].configs) for kind in kinds]
-        self.references = [
+        self.references: list[Any] = [
             [f"{kind} {number}", kind, 1, config]
             for number, (kind, config) in enumerate(zip(kinds, configs, strict=True))
         ]
@@ -35,7 +36,7 @@ class Twins:
         self.done = 0
 
     def step(self) -> None:
-        """Do one operation alone, or one on each resource together."""
+        """Do one operation alone, or some on each resource together."""
         which, alone = self.random.randrange(2), self.random.random() < 0.6
         operations = [
             [reference, *drawn(TABLES[kind], self.random, self.number)]
@@ -50,12 +51,21 @@ class Twins:
             self.remember(answer[0])
             return
         together, apart = (clients[which] for clients in self.clients)
-        marker, *answers = send(together, [0, "together", [2]], *operations)
+        for _ in range(self.random.choice([0, 0, 1, 2])):
+            at = self.random.randrange(2)
+            more = drawn(TABLES[self.kinds[at]], self.random, self.number)
+            operations.append([self.references[at], *more])
+        self.both(together, apart, operations)
+
+    def both(self, together: Client, apart: Client, operations: list[Any]) -> None:
+        """Do them together in one log; in the other one by one, if they were done."""
+        marker, *answers = send(together, [0, "together", [len(operations)]], *operations)
+        assert not self.logs[0].faults, operations
         if marker is None:
             self.done += 1
             assert send(apart, [0, "refuse", ["in its place"]], *operations)[1:] == answers
         else:
-            send(apart, *[[0, "refuse", ["in their place"]]] * 3)
+            send(apart, *[[0, "refuse", ["in their place"]]] * (1 + len(operations)))
         assert self.state(0) == self.state(1), operations
 
     def state(self, which: int) -> Any:
@@ -65,6 +75,7 @@ class Twins:
 
     def remember(self, answer: Any) -> None:
         found = answer[1] if type(answer) is list and len(answer) == 3 else None
+        found = found[0] if type(found) is list and found else found  # a job's token
         if type(found) is int and 0 < found < 1 << 20:
             self.number = found
 
@@ -82,7 +93,32 @@ def test_together_is_one_by_one_or_nothing(first: str) -> None:
     done = 0
     for kinds in [pair for pair in PAIRS if first in pair]:
         twins = Twins(kinds, NAMES.index(first))
-        for _ in range(40):
+        for _ in range(45):
             twins.step()
         done += twins.done
     assert done > len(NAMES)
+
+
+@pytest.mark.parametrize(
+    "kind", [one.type_name for one in BUILTIN_MACHINES if one.draft is not Machine.draft]
+)
+def test_a_draft_refuses_what_its_machine_would(kind: str) -> None:
+    done = 0
+    for seed in range(20):
+        twins = Twins((kind, kind), seed)
+        reference, types = twins.references[0], twins.logs[0].mux.directory.types
+        new = partial(types.new_machine, kind, reference[3])
+        waiting: list[Any] = []
+        for _ in range(60):
+            name, args = drawn(TABLES[kind], twins.random, twins.number)
+            together, apart = (clients[0] for clients in twins.clients)
+            if twins.random.random() < 0.7 and new().draft(new(), [(name, args)]):
+                waiting.append([reference, name, args])
+            else:
+                send(apart, [reference, name, args])
+                twins.remember(send(together, [reference, name, args])[0])
+            if len(waiting) >= 2 + seed % 2:
+                twins.both(together, apart, waiting)
+                waiting = []
+        done += twins.done
+    assert done > 10

@@ -35,6 +35,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("delete", [key]),
         ("delete", [key, number]),
         ("pop", [key]),
+        ("check", [key, random.choice([0, number])]),
         ("delete_prefix", [key]),
         ("clear", []) if random.random() < 0.5 else ("touch", [key]),
         ("subscribe", [kind, text]),
@@ -73,12 +74,12 @@ async def use(cluster: Any, other: Any) -> None:
         await other.map("m").set("mine", 1, owned=True)
 
 
-FREES = {"delete", "pop", "clear", "delete_prefix", "unsubscribe"}
+FREES = {"check", "delete", "pop", "clear", "delete_prefix", "unsubscribe"}
 FILLING: list[Operation] = [("set", [str, b"", 1000]), ("subscribe", ["key", str])]
 ACTS = {"clear", "get_and_set"}
 IDLE: list[Operation] = [
     *(("set", ["1", b"", 0, 99999]), ("create", ["1", b""]), ("replace", ["1", b"", 0, b"x"])),
     *(("set_many", [{}]), ("touch", ["x"]), ("delete", ["x"]), ("delete", ["1", 99999])),
-    *(("pop", ["x"]), ("delete_prefix", ["x"])),
+    *(("pop", ["x"]), ("delete_prefix", ["x"]), ("check", ["1", 99999])),
 ]
 TABLE = Table(operations=operations, frees=FREES, filling=FILLING, idle=IDLE, acts=ACTS, use=use)

@@ -121,11 +121,13 @@ def doubts(
     return found | alone
 
 
-def _are_alike(operations: list[object], directory: Directory) -> bool:
+def _are_alike(operations: list[Any], directory: Directory) -> bool:
     """Say of a frame that asks one thing of one resource again and again that it is right.
 
     False: its commands are to be looked at one by one.
     """
+    if operations[0][0] != operations[1][0]:
+        return False
     references, names, calls, *_ = zip(*operations, strict=False)
     reference, name, count = references[0], names[0], len(operations)
     if type(reference) is not int or references.count(reference) < count:

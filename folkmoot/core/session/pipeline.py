@@ -199,7 +199,8 @@ class Pipeline:
         self._any_together = True
         for command in commands:
             command.together = commands
-            self.issue(command)
+            command.number = self.issued = self.issued + 1
+            self.outbox[self.issued] = command
 
     def waiting_together(self) -> list[Sequence[Command]]:
         """Return those in the outbox that are sent together."""
@@ -362,6 +363,7 @@ class Pipeline:
                 if resource_id and resource_id != command.target.id:
                     command.target.learn(resource_id)  # again, if it was deleted in between
             self.in_flight.popleft()
+            command.together = ()  # a cycle, which only the garbage collector would end
             self.low_water += 1
             self.flight_bytes -= len(command.body)
             done.append(command)

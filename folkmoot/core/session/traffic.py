@@ -93,7 +93,9 @@ class Traffic:
         most = min(limits.session_window, limits.frame_operations_max)
         bytes_max = limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
         for commands in waiting:
-            size_bytes = sum(one.size_bytes + one.target.head_bytes_max for one in commands)
+            size_bytes = 0
+            for one in commands:
+                size_bytes += len(one.body) + one.surplus + one.target.head_bytes_max
             if len(commands) > most or size_bytes > bytes_max:
                 error = TooLarge(
                     f"{len(commands) - 1} commands of {size_bytes} bytes at once: a frame takes "

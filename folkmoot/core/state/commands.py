@@ -55,7 +55,7 @@ from folkmoot.core.state.resource_directory import TOGETHER, Directory, deleted
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.together import BESIDE, Outcome, Together
+from folkmoot.core.state.together import BESIDE, Answers, Together
 from folkmoot.core.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 
 _SMALL = frozenset({bool, type(None)})
@@ -219,16 +219,16 @@ class CommandRunner:
         operations = [*islice(behind, count)]
         if len(operations) < count:
             cut = BadCommand(f"together: {len(operations)} commands follow, not {count}")
-            outcomes = [Outcome(error=cut)] * (1 + len(operations))
+            positions = range(1 + len(operations))
+            answers = Answers([None] * len(positions), dict.fromkeys(positions, cut))
         else:
-            outcomes = self._together.do(session, operations)
-        size_bytes = 0
-        for answer, error in outcomes:
-            if error is not None:
-                fields, error_bytes = carry_error(error)
-                errors.append([len(values), *fields])
-                size_bytes += error_bytes
-            values.append(answer)
+            answers = self._together.do(session, operations)
+        size_bytes = answers.size_bytes
+        for position, error in answers.errors.items():
+            fields, error_bytes = carry_error(error)
+            errors.append([len(values) + position, *fields])
+            size_bytes += error_bytes
+        values += answers.values
         self._context.index = marker + len(operations)
         return values.pop(), size_bytes
 

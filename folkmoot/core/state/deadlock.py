@@ -97,7 +97,7 @@ class BlockedTasks:
     """All of them, by what they wait for, and by the claims that are in the way of others.
 
     - `size` is the number of all claims that they name.
-    - No two are in the way by the same claim.
+    - No two are in the way by the same claim, or wait by the same.
     """
 
     def __init__(self) -> None:
@@ -115,6 +115,7 @@ class BlockedTasks:
     def add(self, session: Session, task: BlockedTask) -> None:
         """Add one of a session. What shares a claim with it was the same task before."""
         claims = [(self._claims.get(where, {}), request) for where, request in task.in_the_way]
+        claims += [(self._waiting.get(where, {}), request) for where, request in task.waits]
         same = (found.get((session.id, request)) for found, request in claims)
         for old in [session.blocked.get(task.number), *same]:
             if old is not None:

@@ -44,7 +44,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Protocol, TypeVar
+from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar
 
 import attrs
 
@@ -344,11 +344,14 @@ class Machine:
         action: str = getattr(cls.commands[name].function, "folkmoot_action", cls.action)
         return action
 
-    def keys_touched(self, name: str, args: list[Any]) -> Collection[str] | None:
-        """Return the keys on which alone a command depends, and which it changes; None: it may be
-        anything. So it can be done together with others that touch other keys.
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy into an empty machine as much of the state as these commands, (name, arguments)
+        each, depend on. False: it cannot be done, and a transaction may have one of them only.
+
+        They are done on that copy first, to see whether any is refused after those before it. So it
+        must refuse whatever this machine would, and share nothing with it that they change.
         """
-        return None
+        return False
 
     def session_ended(self, context: Context, session: int) -> None:
         """A session has ended, or has left this resource: drop all that it owned, and grant to the

@@ -288,6 +288,12 @@ class Directory(Machine):
         raise BadCommand(f"together: no {count} commands follow in its frame")
 
     @command
+    @frees
+    def require(self, context: EntryContext) -> None:
+        """Do nothing. With a fence, it is a condition of a transaction."""
+        context.accept()
+
+    @command
     def no_room(
         self,
         context: EntryContext,

@@ -7,9 +7,9 @@ They are entries of their own, one behind the other, with a MARKER before them: 
 between them. Each has its own answer.
 
 Each is TRIED first, at the marker: called until it says that it is not refused (`Context.accept`),
-before which it changes nothing. Only then are they done. So each is judged by the state before the
-marker, its fence as well; a resource takes one of them, or several that touch other keys
-(`Machine.keys_touched`).
+before which it changes nothing. Only then are they done. Where several go to one resource, they are
+done in order on a DRAFT of it first (`Machine.draft`), so each sees what those before it do; a
+machine that makes no draft takes one. Fences are judged by the state before the marker.
 
 One that returns without having accepted has nothing to do: a condition did not hold, or a lock that
 it would not wait for is not free. That is a refusal, too. Then nothing is done: the one that was
@@ -23,19 +23,20 @@ entries again, and is told of these faults, comes to the same.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.client_frames import DIRECTORY, REQUIRE
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
     NotDone,
+    ResourceBroken,
     ResourceTypeError,
     UsageError,
 )
-from folkmoot.core.state.answers import BadAnswer, carry_error
+from folkmoot.core.state.answers import BadAnswer, carry, carry_error
 from folkmoot.core.state.fencing import check_fence
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
 from folkmoot.core.state.resource import Resource
@@ -53,11 +54,15 @@ PART = 100
 """As how many events it counts that a command is tried: some look at a thousand keys for that."""
 
 
-class Outcome(NamedTuple):
-    """What became of one command: its answer, or an error."""
+@attrs.define
+class Answers:
+    """What became of a marker, and of each command behind it."""
 
-    answer: object = None
-    error: CommandError | None = None
+    values: list[object]
+    errors: dict[int, CommandError] = attrs.field(factory=dict)
+    """By position in `values`, in order."""
+    size_bytes: int = 0
+    """About how large the values are."""
 
 
 class _Accepted(BaseException):
@@ -68,44 +73,54 @@ class _TrialContext:
     """The context of a command that is tried. Before `accept` it may only look."""
 
     def __init__(self, entry: EntryContext) -> None:
-        self.index, self.time, self.session = entry.index, entry.time, entry.session
+        self.index = self.time = self.session = 0
         self.client_name, self.lives = entry.client_name, entry.lives
-        self.worked = entry.count_work
+        self.work = 0
+        """Counted only for what is refused: a server that knows of a fault tries less."""
         self._entry = entry
+
+    def worked(self, count: int) -> None:
+        self.work += count
 
     @property
     def version(self) -> int:
         return self._entry.version
 
-    def accept(self) -> NoReturn:
+    def accept(self) -> None:
         raise _Accepted
 
-    def __getattr__(self, name: str) -> NoReturn:
+    def __getattr__(self, name: str) -> Any:
         raise UsageError(f"{name}() before accept()")
+
+
+class _DraftContext(_TrialContext):
+    """The context of a command that is done on a draft. Nothing that it says has any effect."""
+
+    is_accepted = False
+
+    def accept(self) -> None:
+        self.is_accepted = True
+
+    def __getattr__(self, name: str) -> Any:
+        return _ignore if self.is_accepted else super().__getattr__(name)
+
+
+def _ignore(*args: object, **options: object) -> None:
+    """Stand for all that a command tells its context."""
 
 
 @attrs.define
 class _Plan:
     """What the commands that were tried so far will do, besides what the state says."""
 
-    keys: dict[str, set[str] | None] = attrs.field(factory=dict)
-    """By resource: which they touch; None: any."""
-    made: dict[str, str] = attrs.field(factory=dict)
-    """The resources that will be new, with their types."""
+    session: Session
+    operations: Sequence[list[Any]]
+    tried: dict[str, Resource | None] = attrs.field(factory=dict)
+    """The resources by name, each with its draft once a second command has come for it."""
+    made: dict[str, Resource] = attrs.field(factory=dict)
+    """Those that will be new."""
     opened: set[str] = attrs.field(factory=set)
     """Those that the session will have open, and has not yet."""
-
-    def touch(self, resource: Resource, name: str, args: list[Any]) -> None:
-        """Note what a command touches. Raises BadCommand where another touches it as well."""
-        keys = resource.machine.keys_touched(name, args)
-        if resource.name not in self.keys:
-            self.keys[resource.name] = None if keys is None else set(keys)
-            return
-        before = self.keys[resource.name]
-        if keys is None or before is None or not before.isdisjoint(keys):
-            what = f"{resource.describe()} takes one command in a transaction"
-            raise BadCommand(f"{what}, or one for each key")
-        before.update(keys)
 
 
 class Together:
@@ -125,55 +140,73 @@ class Together:
         self._changes = changes
         self._apply = apply
         self._fail = fail
+        self._trial = _TrialContext(context)
 
-    def do(self, session: Session, operations: Sequence[list[Any]]) -> list[Outcome]:
-        """Do the commands behind a marker, whose entry the context is at: return what became of the
-        marker, and of each.
-        """
-        context, first, plan = self._context, self._context.index + 1, _Plan()
-        context.count_work(PART * len(operations))
-        trial = _TrialContext(context)
-        for position, operation in enumerate(operations):
-            error = self._try(session, operation, plan, trial, first + position)
+    def do(self, session: Session, operations: Sequence[list[Any]]) -> Answers:
+        """Do the commands behind a marker, whose entry the context is at."""
+        context, count, plan = self._context, len(operations), _Plan(session, operations)
+        context.count_work(PART * count)
+        trial = self._trial
+        trial.time, trial.session, trial.work = context.time, session.id, 0
+        for position in range(count):
+            error = self._try(plan, position)
             if error is not None:
                 context.resource = self._directory.itself
-                outcomes = [Outcome(error=_not_done(position))] * len(operations)
-                outcomes[position] = Outcome(error=error)
-                return [Outcome(position), *outcomes]
-        outcomes, done = [Outcome()], dict[Resource, str]()
-        for position, operation in enumerate(operations):
-            context.index = first + position
-            try:
-                answer, _ = self._apply(session, operation[:3])  # its fence was looked at
-            except BaseException as error:  # noqa: BLE001 - it was accepted, so it is a fault
-                outcomes.append(Outcome(error=self._fail(operation, error)))
-                self._break(done, operation[1], error)
-                rest = len(operations) - position - 1
-                return [*outcomes, *[Outcome(error=_not_done(position))] * rest]
-            outcomes.append(Outcome(answer))
-            done[context.resource] = operation[1]
-        return outcomes
+                context.count_work(0 if type(error) is ResourceBroken else trial.work)
+                errors = _not_done(position, range(count)) | {1 + position: error}
+                return Answers([position, *[None] * count], errors)
+        return self._apply_all(session, operations)
 
-    def _try(
-        self,
-        session: Session,
-        operation: list[Any],
-        plan: _Plan,
-        trial: _TrialContext,
-        index: int,
-    ) -> CommandError | None:
-        """Try the command of the entry `index`. Return what keeps all from being done, if any."""
-        context, directory, name = self._context, self._directory, operation[1]
-        if isinstance(name, FailingName):
-            return None  # it was accepted, and failed when it was done: so it will again
-        resource = directory.itself
+    def _apply_all(self, session: Session, operations: Sequence[list[Any]]) -> Answers:
+        """Do commands that have all been accepted."""
+        context, answers = self._context, Answers([None])
+        done: dict[Resource, str] = {}
+        for position, operation in enumerate(operations):
+            context.index += 1
+            reference, name, args = operation[:3]  # its fence was looked at
+            try:
+                resource = session.opened.get(reference) if type(reference) is int else None
+                if resource is None:
+                    value, size_bytes = self._apply(session, operation[:3])
+                else:
+                    if resource.touched < self._changes.period:
+                        self._changes.touch_resource(resource)
+                    context.resource = resource
+                    value, size_bytes = resource.call(context.for_machine(), name, args), 0
+                    if value is not context.index:  # the usual answer needs no look
+                        value, size_bytes = carry(value)
+            except BaseException as error:  # noqa: BLE001 - it was accepted, so it is a fault
+                rest = _not_done(position, range(position + 1, len(operations)))
+                answers.errors = {1 + position: self._fail(operation, error)} | rest
+                answers.values += [None] * len(answers.errors)
+                self._break(done, name, error)
+                break
+            answers.values.append(value)
+            answers.size_bytes += size_bytes
+            if reference != DIRECTORY:
+                done[context.resource] = name
+        return answers
+
+    def _try(self, plan: _Plan, position: int) -> CommandError | None:
+        """Try one command. Return what keeps all from being done, if anything does."""
+        context, operation = self._context, plan.operations[position]
+        reference, name = operation[0], operation[1]
+        resource = self._directory.itself
         try:
-            resource = self._resource_of(session, operation, plan, index)
-            context.resource = resource
-            plan.touch(resource, name, operation[2])
+            is_plain = type(reference) is int and len(operation) == 3
+            found = plan.session.opened.get(reference) if is_plain else None
+            resource = context.resource = found or self._resource_of(plan, position)
             if context.known:
-                context.heed(resource, repr(name))
-            resource.call(trial, name, operation[2])
+                if any(type(one[1]) is FailingName for one in plan.operations):
+                    return None  # all were accepted, and one failed when it was done
+                context.heed(resource, _call(name, position))
+            if resource.name in plan.tried and reference != DIRECTORY:
+                if self._do_on_draft(plan, resource, position):
+                    return None
+            else:
+                plan.tried[resource.name] = None
+                self._trial.index = context.index + 1 + position
+                resource.call(self._trial, name, operation[2])
         except _Accepted:
             return None
         except CommandError as error:
@@ -181,51 +214,76 @@ class Together:
             try:
                 carry_error(refusal)
             except BadAnswer as bad:
-                return self._fail_in_trial(resource, name, bad)
+                return self._fail_in_trial(resource, _call(name, position), bad)
             return refusal
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
-            return self._fail_in_trial(resource, name, error)
+            return self._fail_in_trial(resource, _call(name, position), error)
         what = f"{name!r} of {resource.describe()} has nothing to do"
         return NotDone(f"{what}: a condition does not hold, or it is so already")
 
-    def _fail_in_trial(self, resource: Resource, name: str, error: BaseException) -> CommandError:
+    def _do_on_draft(self, plan: _Plan, resource: Resource, position: int) -> bool:
+        """Do a command that is not the first for its resource; say whether it was accepted."""
+        draft, positions = plan.tried[resource.name], [position]
+        if draft is None:
+            commands = {
+                at: (name, args)
+                for at, (reference, name, args, *_) in enumerate(plan.operations)
+                if _refers_to(reference, resource)
+            }
+            machine = self._directory.types.new_machine(resource.type_name, resource.config)
+            if not resource.machine.draft(machine, [*commands.values()]):
+                names = ", ".join(repr(name) for name, _ in [*commands.values()][:5])
+                raise BadCommand(
+                    f"{resource.describe()} cannot do {names} in one transaction: give it one "
+                    "of them"
+                )
+            draft = plan.tried[resource.name] = attrs.evolve(resource, machine=machine)
+            positions = [min(commands), position]
+        context = _DraftContext(self._context)
+        context.time, context.session = self._context.time, plan.session.id
+        for at in positions:
+            context.index, context.is_accepted = self._context.index + 1 + at, False
+            draft.call(context, *plan.operations[at][1:3])
+        self._trial.work += context.work
+        return context.is_accepted
+
+    def _fail_in_trial(self, resource: Resource, call: str, error: BaseException) -> CommandError:
         """Break a resource whose machine has failed; one that was to be made is made broken."""
         if resource.id not in self._directory.resources:
             self._directory.add(resource)
-        return self._context.quarantine(resource, repr(name), error)
+        return self._context.quarantine(resource, call, error)
 
-    def _resource_of(
-        self, session: Session, operation: list[Any], plan: _Plan, index: int
-    ) -> Resource:
+    def _resource_of(self, plan: _Plan, position: int) -> Resource:
         """Find what a command is for; where it is to be made, one that nobody will see."""
-        context, directory = self._context, self._directory
-        reference, name, args, *fence = operation
+        context, directory, session = self._context, self._directory, plan.session
+        reference, name, _, *fence = plan.operations[position]
         context.resource = directory.itself
+        if type(name) is FailingName:
+            return directory.itself  # it is not tried, and its type may be unknown here
         if fence:
             check_fence(context, directory, *fence[0])
         if reference == DIRECTORY:
-            if name in REFUSALS:
-                directory.itself.call(context, name, args)  # raises: it stands for what is refused
-            raise BadCommand(f"{name!r} of the directory is not done together with others")
-        if type(reference) is list:
-            made_as = plan.made.get(reference[0], reference[1])
-            if made_as != reference[1]:
-                raise ResourceTypeError(
-                    f"{reference[0]!r} is of type {made_as}, not {reference[1]}"
-                )
-            found, _ = directory.resolve(*reference)
-        else:
+            if name != REQUIRE and name not in REFUSALS:
+                raise BadCommand(f"{name!r} of the directory is not done together with others")
+            return directory.itself
+        if type(reference) is int:
             found = directory.resources.get(reference)
             if found is None:
                 raise deleted(reference)
+        else:
+            found, _ = directory.resolve(*reference)
+            found = found or plan.made.get(reference[0])
+            if found is not None and found.type_name != reference[1]:
+                text = f"{found.name!r} is of type {found.type_name}, not {reference[1]}"
+                raise ResourceTypeError(text)
         where = reference[0] if found is None else found.name
-        if found is None or found.id not in session.opened:
-            directory.check_open(found, session, beside=len(plan.opened - {where}))
+        if where not in plan.opened and (found is None or found.id not in session.opened):
+            directory.check_open(found, session, beside=len(plan.opened))
             plan.opened.add(where)
         if found is None:
-            beside = len(plan.made.keys() - {where})
-            plan.made[where] = reference[1]
-            return directory.make(context, *reference, number=index, beside=beside)
+            index = context.index + 1 + position
+            found = directory.make(context, *reference, number=index, beside=len(plan.made))
+            plan.made[where] = found
         return found
 
     def _break(self, done: dict[Resource, str], failed: str, error: BaseException) -> None:
@@ -239,5 +297,18 @@ class Together:
                 context.quarantine(resource, repr(name), cause, what)
 
 
-def _not_done(position: int) -> NotDone:
-    return NotDone(f"not done, as the command at position {position} beside it was refused")
+def _refers_to(reference: int | list[Any], resource: Resource) -> bool:
+    if isinstance(reference, int):
+        return reference == resource.id
+    return reference[:2] == [resource.name, resource.type_name]
+
+
+def _call(name: str, position: int) -> str:
+    """Name a trial in a fault. All have the marker's index, so the position tells them apart."""
+    return f"{name!r} at position {position}"
+
+
+def _not_done(refused: int, positions: range) -> dict[int, CommandError]:
+    """Return the errors of commands beside one that was refused, as `Answers` has them."""
+    error = NotDone(f"not done, as the command at position {refused} beside it was refused")
+    return {1 + position: error for position in positions}

@@ -279,3 +279,18 @@ def test_more_than_can_be_noted() -> None:
     world.take(world.tasks[1], ["b"], lambda _: [])
     world.log.mux.sessions.blocked.size = ALL_MAX
     assert world.take(world.tasks[0], ["b"], lambda _: [])[0] == "limit_exceeded"
+
+
+def test_two_tasks_that_say_they_wait_by_one_claim() -> None:
+    """Reproduces servers that stopped when the second of them was forgotten."""
+    world = World(1)
+    client = world.clients[0]
+    lock = client.open("twice", "lock")
+    for request in (1, 2):
+        client.do(lock, "acquire", request, None)
+    for number in (1, 2):
+        client.do(0, "blocked", number, [[lock, 2]], [])
+    for number in (2, 1):
+        client.low_water = client.sequence
+        client.do(0, "unblocked", number)
+    assert world.log.mux.sessions.blocked.size == 0

@@ -1,7 +1,7 @@
 """Several commands in one entry: all are done, or none."""
 
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Self
 
 import pytest
 
@@ -26,6 +26,7 @@ class Stock(Machine):
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         self.pieces = 0
+        self.is_draft = False
         self.watchers: dict[int, None] = {}
         self.versions: list[int] = []
         self.notes: dict[str, int] = {}
@@ -63,7 +64,7 @@ class Stock(Machine):
     def note(self, context: Context, key: str, number: int) -> None:
         context.accept()
         self.notes[key] = number
-        if number < 0:
+        if number < 0 and not self.is_draft:
             raise KeyError
 
     @command
@@ -72,8 +73,9 @@ class Stock(Machine):
         context.accept()
         self.pieces = 0
 
-    def keys_touched(self, name: str, args: list[Any]) -> Collection[str] | None:
-        return [args[0]] if name == "note" else None
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        empty.pieces, empty.is_draft = self.pieces, True
+        return all(name != "watch" for name, _ in commands)
 
     @command
     def watch(self, context: Context) -> None:
@@ -192,14 +194,37 @@ def test_none_is_done_where_one_has_nothing_to_do() -> None:
     agree(log)
 
 
-def test_a_resource_takes_one_of_them_or_one_per_key() -> None:
+def test_each_sees_what_those_before_it_do() -> None:
     log, client, a, _ = start()
-    answers = together(client, [a, "change", [-3]], [a, "change", [-3]])
-    assert codes(answers) == [1, "not_done", "bad_command"]
-    assert together(client, [a, "note", ["x", 1]], [a, "note", ["y", 1]]) == [None, None, None]
-    answers = together(client, [a, "note", ["x", 1]], [a, "note", ["x", 2]])
-    assert codes(answers) == [1, "not_done", "bad_command"]
+    by_name, events = ["a", "stock", 1, {}], client.events()
+    answers = together(client, [a, "change", [-3]], [by_name, "change", [-3]])
+    assert answers[2] == ["condition_failed", "there are 2", None]
+    assert (pieces(log), client.events()) == ([5, 5], events)
+    assert together(client, [a, "change", [3]], [a, "change", [-8]]) == [None, 8, 0]
     agree(log)
+
+
+def test_a_machine_that_makes_no_draft_takes_one() -> None:
+    _, client, a, _ = start()
+    answers = together(client, [a, "change", [-3]], [a, "watch", []])
+    assert codes(answers) == [1, "not_done", "bad_command"]
+
+
+@pytest.mark.parametrize("how", ["fails when it is tried", "fails when it is done"])
+def test_a_fault_on_a_draft_is_at_the_same_position_when_it_is_known(how: str) -> None:
+    log, client, a, b = start()
+    answers = together(client, [a, "change", [1]], [b, "change", [1]], [b, "change", [1, how]])
+    assert codes(answers) == [2, "not_done", "not_done", "resource_broken"]
+    assert pieces(log) == [5]
+    agree(log)
+
+
+def test_answers_count_for_what_a_session_keeps() -> None:
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    client, name = log.client(), ["m", "map", 1, {}]
+    together(client, [name, "set", ["k", b"x" * 50_000]])
+    together(client, [name, "pop", ["k"]])
+    assert log.mux.sessions.kept.size_bytes > 50_000
 
 
 @pytest.mark.parametrize("how", ["fails when it is tried", "tells too early"])
