@@ -79,7 +79,7 @@ class _Later(Waiter[Any]):
     __slots__ = ()
 
     @types.coroutine
-    def wait(self) -> Generator[Any, None, Any]:  # type: ignore[override]  # awaited all the same
+    def wait(self) -> Generator[Any, None, Any]:
         yield
         if self.done and self._error is None:
             return self._value
