@@ -73,6 +73,8 @@ class LostSession:
             return "it closed its session, which gives back all that it held"
         if self.why == "unread":
             return "it did not take what the servers had to tell it, so they ended its session"
+        if self.why == "rights revoked":
+            return "an administrator took away a right that it was using, which ended its session"
         if self.why == "offered":
             within = f"within {self.timeout:g} s"
             return f"it had offered it to the next process, and none took it over {within}"

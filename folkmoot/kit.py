@@ -22,6 +22,7 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
     frees,
+    needs,
     operates,
     query,
 )
@@ -75,6 +76,7 @@ __all__ = [
     "command",
     "frees",
     "held_words",
+    "needs",
     "operates",
     "query",
 ]

@@ -65,6 +65,8 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "snapshot": ("folkmoot.cli.snapshot:snapshot", "Save, look at or restore a backup."),
         "log": ("folkmoot.cli.log:log", "Look at a member's data directory, or let it start."),
         "certs": ("folkmoot.cli.certs:certs", "Make certificates for servers and clients."),
+        "access": ("folkmoot.cli.access:access", "Say who may do what, and how much of it."),
+        "token": ("folkmoot.cli.access:token", "Let in clients that have no certificate."),
         "config": ("folkmoot.cli.config_command:config", "Show or check the configuration."),
         "completion": ("folkmoot.cli.about:completion", "Print a shell's completion script."),
         "version": ("folkmoot.cli.about:version", "Print the version."),

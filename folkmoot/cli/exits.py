@@ -39,6 +39,8 @@ class ExitCode(enum.IntEnum):
     """The lock or the leadership was not granted in time; the command was not run."""
     PROTOCOL = 76
     """What answered does not speak this protocol version, or belongs to another cluster."""
+    DENIED = 77
+    """This client lacks the right, or its token is not accepted. Nothing was applied."""
     GRANT_LOST = 79
     """The lock or the leadership was lost while the command ran; the command was stopped."""
     OUTCOME_UNKNOWN = 80
@@ -131,6 +133,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
         "it was applied once or not at all: look before you repeat it",
     ),
     (errors.ResourceTypeError, ExitCode.REFUSED, "`folkmoot ls` shows the type of each name"),
+    (errors.PermissionDenied, ExitCode.DENIED, ""),
     (errors.AnswerTooLarge, ExitCode.INTERNAL, ""),
     (errors.ResultExpired, ExitCode.INTERNAL, ""),
     (errors.CommandError, ExitCode.REFUSED, ""),

@@ -282,6 +282,17 @@ class Member:
 
 @instead({})
 @attrs.frozen(kw_only=True)
+class AuditConfig:
+    """The audit trail: who was refused, and what administrators have done."""
+
+    directory: str = attrs.field(default="", validator=_text)
+    """The folder for its files of JSON lines, one for each server. Empty: there is no trail."""
+    bytes_max: int = _number(256 << 20, 1 << 16, 1 << 40)
+    """All its files together; beyond it the oldest lines go."""
+
+
+@instead({})
+@attrs.frozen(kw_only=True)
 class JoinConfig:
     """The cluster that takes a server in which has no data yet."""
 
@@ -349,6 +360,7 @@ class NodeConfig:
     """None keeps everything in memory: gone when the process ends."""
     raft: RaftConfig = attrs.field(factory=RaftConfig)
     storage: StorageConfig = attrs.field(factory=StorageConfig)
+    audit: AuditConfig = attrs.field(factory=AuditConfig)
     limits: LimitsConfig = attrs.field(factory=LimitsConfig)
     tls: TlsConfig = attrs.field(factory=TlsConfig)
 

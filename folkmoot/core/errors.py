@@ -138,9 +138,15 @@ class Fenced(CommandError):
 
 
 class LimitExceeded(CommandError):
-    """A replicated limit (resources, waiters, items) is reached; nothing changed."""
+    """A replicated limit (resources, waiters, items) or a quota is reached; nothing changed."""
 
     code = "limit_exceeded"
+
+
+class PermissionDenied(CommandError):
+    """This client lacks the right, or its token is not accepted; nothing changed."""
+
+    code = "permission_denied"
 
 
 class ResultExpired(CommandError):

@@ -32,6 +32,7 @@ from folkmoot.core.state.machine import (
     command,
     frees,
     frees_if,
+    needs,
 )
 from folkmoot.core.state.signature import Key
 
@@ -346,6 +347,7 @@ class SubscribedMachine(Machine):
     # full: a session has only one filter of that kind.
     @command
     @frees_if(lambda kind, text: (kind, text) == EVERYTHING)
+    @needs("read")
     def subscribe(self, context: Context, kind: str, text: Key) -> int:
         """Send the session what fits the filter, and happens after the index that this returns."""
         session = context.session
@@ -360,6 +362,7 @@ class SubscribedMachine(Machine):
 
     @command
     @frees
+    @needs("read")
     def unsubscribe(self, context: Context, kind: str, text: str) -> bool:
         """Stop that; say whether it was so."""
         if not self._subscriptions.is_set(context.session, kind, text):
@@ -378,6 +381,10 @@ class SubscribedMachine(Machine):
             raise UsageError(f"tell(..., {kind!r}): that is what {type(self).__name__} says itself")
         if self._subscriptions:
             context.publish(self._subscriptions.matching(), kind, payload)
+
+    def watches_of(self, session: int) -> int:
+        """Return how many filters the session has."""
+        return self._subscriptions.count(session)
 
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
         """Take back the item of a `subscribe`: for `restore_item`."""

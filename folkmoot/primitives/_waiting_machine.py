@@ -17,7 +17,7 @@ from typing import Any, Generic, TypedDict, TypeVar
 
 from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.errors import BadCommand, LimitExceeded
-from folkmoot.core.state.machine import Context, QueryContext, command, frees
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs
 from folkmoot.primitives._subscriptions import WatchedMachine
 from folkmoot.transport.codec import pack
 
@@ -192,6 +192,7 @@ class WaitingMachine(WatchedMachine):
 
     @command
     @frees
+    @needs("read")
     def withdraw(self, context: Context, request: int) -> bool:
         """Take back a request; say whether it was still waiting."""
         if (context.session, request) not in self._waits.all:

@@ -19,7 +19,7 @@ from itertools import islice
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import ConfigError, OutOfBounds
-from folkmoot.core.state.machine import Context, QueryContext, command, query
+from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
 from folkmoot.core.state.signature import Between, Request
 from folkmoot.primitives._range_waiters import RangeWaiter, Waiters
 from folkmoot.primitives._waiting_machine import LISTED_MAX, WaitingMachine
@@ -85,6 +85,7 @@ class CounterMachine(WaitingMachine):
         return context.index
 
     @command
+    @needs("read")
     def wait_for(
         self, context: Context, request: Request, at_least: int | None, at_most: int | None
     ) -> tuple[int, int] | None:

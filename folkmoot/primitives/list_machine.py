@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import LimitExceeded, OutOfBounds
-from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
+from folkmoot.core.state.machine import ITEM_BYTES, Context, QueryContext, command, frees, query
 from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Value
 from folkmoot.primitives._subscriptions import WatchedMachine
 
@@ -112,6 +112,11 @@ class ListMachine(WatchedMachine):
     def index(self, context: QueryContext, value: bytes) -> int | None:
         """Return where a value is first; None: nowhere."""
         return self._values.index(value) if value in self._values else None
+
+    @property
+    def stored_bytes(self) -> int:
+        """What its values take."""
+        return self._size_bytes + ITEM_BYTES * len(self._values)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the values."""

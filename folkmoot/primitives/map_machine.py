@@ -34,12 +34,14 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.state.machine import (
+    ITEM_BYTES,
     Context,
     QueryContext,
     RestoreContext,
     Retention,
     command,
     frees,
+    needs,
     query,
 )
 from folkmoot.core.state.signature import (
@@ -120,12 +122,18 @@ class MapMachine(SubscribedMachine):
     def __init__(self, config: Mapping[str, object]) -> None:
         super().__init__(config)
         self._values: dict[str, bytes] = {}
+        self._size_bytes = 0
         self._versions: dict[str, int] = {}
         self._keys = SortedKeys[str]()
         self._ordinals: dict[str, int] = {}
         self._expiries: dict[str, Expiry] = {}
         self._owners: dict[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
+
+    @property
+    def stored_bytes(self) -> int:
+        """What its keys and values take."""
+        return self._size_bytes + ITEM_BYTES * len(self._values)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the keys that the commands look at."""
@@ -243,6 +251,7 @@ class MapMachine(SubscribedMachine):
 
     @command
     @frees
+    @needs("read")
     def check(self, context: Context, key: str, if_version: Version) -> None:
         """Change nothing, but be refused unless a key has this version: a condition."""
         self._check_version(key, if_version)
@@ -301,7 +310,7 @@ class MapMachine(SubscribedMachine):
         context.accept()
         removed, self._values = self._values, {}
         ordered, self._keys = self._keys, SortedKeys[str]()
-        self._owners, self._owned = {}, {}
+        self._owners, self._owned, self._size_bytes = {}, {}, 0
         self._supersede_all(context)
         context.worked(len(removed) // 16)
         if removed and self._subscriptions:
@@ -476,7 +485,9 @@ class MapMachine(SubscribedMachine):
     ) -> None:
         if before is None:
             self._keys.add(key)
+            self._size_bytes += len(key) + len(value)
         else:
+            self._size_bytes += len(value) - len(before)
             context.supersede(
                 self._versions[key], self._ordinals.pop(key, 0) if self._ordinals else 0
             )
@@ -513,6 +524,7 @@ class MapMachine(SubscribedMachine):
 
     def _remove(self, context: Context, key: str, kind: str) -> None:
         value = self._values.pop(key)
+        self._size_bytes -= len(key) + len(value)
         if self._owners:
             self._disown(key)
         self._keys.remove(key)
@@ -538,6 +550,7 @@ class MapMachine(SubscribedMachine):
         self._values[key] = value
         self._versions[key] = context.index
         self._keys.load(key)
+        self._size_bytes += len(key) + len(value)
 
     def _restore_expiry(self, context: RestoreContext, key: str, ttl: int, ordinal: int) -> None:
         time = context.time + ttl

@@ -31,6 +31,7 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
 from folkmoot.core.state.machine import (
+    ITEM_BYTES,
     Context,
     Machine,
     QueryContext,
@@ -38,6 +39,7 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
     frees,
+    needs,
     operates,
     query,
 )
@@ -106,6 +108,7 @@ class QueueMachine(Machine):
         self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
         self._limits = self._size, self._attempts
         self._items: dict[int, Item] = {}
+        self._size_bytes = 0
         self._order = QueueOrder()
         self._delayed = 0
         self._tried: dict[int, int] = {}
@@ -122,6 +125,7 @@ class QueueMachine(Machine):
         """In a draft: how many items take room beside those that it has."""
 
     @command
+    @needs("publish")
     def put(
         self,
         context: Context,
@@ -136,12 +140,14 @@ class QueueMachine(Machine):
         index = context.index
         item = Item(index, index, value, priority, key, index)
         self._items[index] = item
+        self._size_bytes += len(key) + len(value)
         self._order.enter(item)
         self._add(context, item, delay_ms)
         self._serve(context)
         return index
 
     @command
+    @needs("consume")
     def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
         """Take the next item, or wait for one: then NOTHING is returned, and "grant" follows."""
         if len(self._delivered) >= DELIVERED_MAX:
@@ -163,6 +169,7 @@ class QueueMachine(Machine):
 
     @command
     @frees
+    @needs("consume")
     def ack(self, context: Context, token: int) -> None:
         """The item is done, and goes."""
         self._drop(context, self._returned(context, token))
@@ -170,6 +177,7 @@ class QueueMachine(Machine):
 
     @command
     @frees
+    @needs("consume")
     def nack(
         self,
         context: Context,
@@ -188,6 +196,7 @@ class QueueMachine(Machine):
 
     @command
     @frees
+    @needs("consume")
     def withdraw(self, context: Context, request: int) -> bool:
         """Take back a `take`: it waits no longer, or what it got is as if never taken."""
         session = context.session
@@ -319,6 +328,11 @@ class QueueMachine(Machine):
         """Up to the last fencing token."""
         return self._tokens.last
 
+    @property
+    def stored_bytes(self) -> int:
+        """What its items take, the dead ones too."""
+        return self._size_bytes + ITEM_BYTES * len(self._items)
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the items that are acknowledged, and count the others."""
         for name, args in commands:
@@ -375,6 +389,7 @@ class QueueMachine(Machine):
         item = Item(number or index, index, value, priority, key, order or index)
         item.tries = self._tried.get(item.id, tries)
         self._items[item.id] = item
+        self._size_bytes += len(key) + len(value)
         if item.id in self._dead:
             return
         self._order.enter(item)
@@ -486,6 +501,7 @@ class QueueMachine(Machine):
 
     def _forget(self, context: Context, item: Item) -> None:
         del self._items[item.id]
+        self._size_bytes -= len(item.key) + len(item.value)
         self._dead.pop(item.id, None)
         self._tried.pop(item.id, None)
         context.supersede(item.entry)

@@ -36,12 +36,14 @@ import attrs
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded, NotHeld
 from folkmoot.core.state.machine import (
+    ITEM_BYTES,
     Context,
     QueryContext,
     RestoreContext,
     Retention,
     command,
     frees,
+    needs,
     query,
 )
 from folkmoot.core.state.signature import Between, Index, Request, Size, Value
@@ -130,6 +132,7 @@ class TopicMachine(SubscribedMachine):
         """
 
     @command
+    @needs("publish")
     def publish(self, context: Context, message: Value) -> int:
         """Publish to all who subscribe, and retain. Returns the revision."""
         messages, limits, revision = self._messages, self._limits, context.index
@@ -146,6 +149,7 @@ class TopicMachine(SubscribedMachine):
         return revision
 
     @command
+    @needs("consume")
     def consume(
         self, context: Context, cursor: CursorName, request: Request, since: Index | None = None
     ) -> tuple[int, int]:
@@ -167,6 +171,7 @@ class TopicMachine(SubscribedMachine):
 
     @command
     @frees
+    @needs("consume")
     def resume(self, context: Context, cursor: str, request: Request) -> tuple[int, int]:
         """Consume a cursor that exists: the messages that it holds can go only if it is consumed.
 
@@ -179,6 +184,7 @@ class TopicMachine(SubscribedMachine):
 
     @command
     @frees
+    @needs("consume")
     def acknowledge(self, context: Context, cursor: str, token: int, revision: int) -> int:
         """Move the cursor forward, by its consumer; never back. Returns where it stands."""
         found = self._cursors.get(cursor)
@@ -195,6 +201,7 @@ class TopicMachine(SubscribedMachine):
 
     @command
     @frees
+    @needs("consume")
     def withdraw(self, context: Context, cursor: str, request: int) -> bool:
         """End the session's claim on a cursor, waiting or consuming; False where there is none."""
         found = self._cursors.get(cursor)
@@ -283,6 +290,11 @@ class TopicMachine(SubscribedMachine):
     def stays_until(self) -> int:
         """Up to the last fencing token."""
         return self._tokens.last
+
+    @property
+    def stored_bytes(self) -> int:
+        """What the retained messages take."""
+        return self._messages.size_bytes + ITEM_BYTES * len(self._messages)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the newest revision, and the cursors that are moved."""

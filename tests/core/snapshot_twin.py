@@ -149,8 +149,8 @@ class SnapshotTwin:
 
 def expected_records(mux: Multiplexer) -> dict[RecordKey, bytes]:
     """Make all records from scratch, whatever is noted as changed."""
-    floor, offset = mux.sessions.floor, mux.unix_offset
-    core = encode_core(mux.index, mux.time, floor, mux.epoch, mux.levels, offset)
+    offset = mux.unix_offset
+    core = encode_core(mux.index, mux.time, mux.sessions, mux.epoch, mux.levels, offset)
     records: dict[RecordKey, bytes] = {(RecordKind.CORE, 0): core}
     for resource in mux.directory.resources.values():
         records[RecordKind.RESOURCE, resource.id] = record_of(resource, mux._deadlines)

@@ -28,7 +28,7 @@ def test_what_operations_do_is_known() -> None:
         f"{machine.type_name}.{name}"
         for machine in BUILTIN_MACHINES
         for name in machine.commands
-        if machine.action_of(name) == "operate"
+        if machine.actions[name] == "admin"
     }
     assert operating == {
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
@@ -40,6 +40,6 @@ def test_what_operations_do_is_known() -> None:
             "schedule.forget",
         ),
     }
-    assert LockMachine.action_of("acquire") == "lock"
-    assert MapMachine.action_of("set") == "write"
-    assert MapMachine.action_of("get") == "read"
+    assert LockMachine.actions["acquire"] == "lock"
+    assert MapMachine.actions["set"] == "write"
+    assert MapMachine.actions["get"] == "read"

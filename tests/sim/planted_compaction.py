@@ -42,7 +42,7 @@ def frozen_one_batch_late(self: CompactionPolicy) -> None:
         freeze = state.freeze()
         index, time = late
         freeze.index = freeze._frozen.index = index
-        core = encode_core(index, time, state.sessions.floor, state.epoch, state.levels, 0)
+        core = encode_core(index, time, state.sessions, state.epoch, state.levels, 0)
         freeze._frozen.records[RecordKind.CORE, 0] = core
         self._is_running = True
         self._applied_bytes = 0

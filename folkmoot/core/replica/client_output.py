@@ -17,10 +17,13 @@ What one client's connection may hold unsent is bounded by that. All of them tog
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
+from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.read_queue import Query
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
@@ -128,7 +131,10 @@ class ClientOutput:
         """
         multiplexer = self.replica.multiplexer
         read = connection.due_reads[0]
-        frame = read.next_frame(multiplexer.query, multiplexer.index, self._look_at_clock)
+        query: Query = multiplexer.query
+        if connection.identity:
+            query = partial(self.replica.gatekeeper.query, connection)
+        frame = read.next_frame(query, multiplexer.index, self._look_at_clock)
         connection.due_reads.popleft()
         if read.left:
             connection.due_reads.append(read)
@@ -157,7 +163,12 @@ class ClientOutput:
         for read in due:
             if read.connection not in replica.clients.connections:
                 continue  # its client has left
-            if read.resume is not None:
+            replica.gatekeeper.is_current = True  # until then all reads were linearizable
+            if read.is_question:
+                reads.done(read)
+                frames = [(int(FrameType.ADMIN), 0, read.body)]
+                replica.clients.frames(read.connection, frames, replica.clock())
+            elif read.resume is not None:
                 reads.done(read)
                 replica.clients.resume(read.connection, read.resume)
             else:

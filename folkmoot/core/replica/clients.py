@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from folkmoot.core.client_frames import (
+    DIRECTORY,
     PROTOCOL_VERSION,
     RESUMED,
     SECRET_BYTES,
@@ -32,6 +33,7 @@ from folkmoot.core.errors import (
     FolkmootError,
     OtherCluster,
     Overloaded,
+    PermissionDenied,
     RemoteProtocolError,
     Unavailable,
 )
@@ -41,8 +43,9 @@ from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.read_queue import PendingRead
 from folkmoot.core.replica.session_delivery import SessionDelivery
-from folkmoot.core.replica.status import answer
+from folkmoot.core.replica.status import action_of, answer
 from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
+from folkmoot.core.state.policy import ANYBODY, LOCAL
 from folkmoot.core.state.sessions import (
     Ended,
     Kept,
@@ -73,6 +76,8 @@ _OWN_SIGNS = 1 << 62
 """Keep-alives that servers send for clients have numbers from here on."""
 _BEYOND_ALL = 1 << 64
 """A sequence that is too large for any frame."""
+_DOES_IT_SERVE = [[DIRECTORY, "count", []]]
+"""The read by which clients find out whether a server serves: no quota may refuse it."""
 _CONSISTENCIES = {level.value: level for level in Consistency}
 
 
@@ -170,7 +175,7 @@ class Clients:
 
     def _hello(self, connection: ClientConnection, body: bytes, now: float) -> None:
         self.backlog.work += GREETING_WORK
-        version, role, cluster_id, _, _ = decode(FrameType.HELLO, body)
+        version, role, cluster_id, _, told = decode(FrameType.HELLO, body)
         replica = self.replica
         if version != PROTOCOL_VERSION:
             raise RemoteProtocolError(
@@ -180,6 +185,8 @@ class Clients:
             raise RemoteProtocolError(
                 f"role {role!r} on the listener for clients; members connect to the peer address"
             )
+        if connection.needs_token and not connection.greeted:
+            replica.gatekeeper.identify(connection, told.get("token") if type(told) is dict else 0)
         succeeds = replica.standing.succeeds  # their clients go on here, with a new session
         if cluster_id not in (b"", replica.cluster_id, *succeeds):
             raise OtherCluster(
@@ -250,6 +257,7 @@ class Clients:
     def _open_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
         secret, timeout_ms, name = decode(FrameType.OPEN_SESSION, body)
         _check_secret(secret)
+        self.replica.gatekeeper.check_client(connection)
         self._check_drained()
         if connection.has_session:
             raise RemoteProtocolError("OPEN_SESSION on a connection that has a session")
@@ -261,7 +269,8 @@ class Clients:
         secret_hash = hash_secret(secret)
         connection.opening = secret_hash
         self._opening[secret_hash] = connection
-        group = encode_open(secret_hash, min(max(timeout_ms, low), high), name, connection.origin)
+        timeout_ms = min(max(timeout_ms, low), high)
+        group = encode_open(secret_hash, timeout_ms, name, connection.origin, connection.identity)
         self.replica.outstanding.add_open(secret_hash, group)
 
     def _resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -272,18 +281,23 @@ class Clients:
         self.backlog.work += GREETING_WORK
         session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
         _check_secret(secret)
+        self.replica.gatekeeper.check_client(connection)
         self._check_drained()
         if connection.has_session:
             raise RemoteProtocolError("RESUME_SESSION on a connection that has a session")
         if first_sequence < 1:
             raise RemoteProtocolError("RESUME_SESSION from sequence 0: the first one is 1")
         resume = (session_id, hash_secret(secret), event_index, first_sequence)
-        read, reads = PendingRead(connection, 0, 0, 0, 0, b"", 0, resume), self.replica.reads
-        overload = reads.overload(read, self.replica.config.limits)
+        self._when_current(PendingRead(connection, 0, 0, 0, 0, b"", 0, resume))
+        connection.is_resuming = True
+
+    def _when_current(self, read: PendingRead) -> None:
+        """Let what is no read wait like one, for the log's end. Raises Overloaded."""
+        reads, limits = self.replica.reads, self.replica.config.limits
+        overload = reads.overload(read, limits)
         if overload is not None:
             raise overload
-        connection.is_resuming = True
-        reads.take(read, [], self.replica.config.limits)
+        reads.take(read, [], limits)
         reads.unconfirmed.append(read)
 
     def _check_drained(self) -> None:
@@ -296,7 +310,11 @@ class Clients:
         connection.is_resuming = False
         replica = self.replica
         session = replica.multiplexer.sessions.get(session_id)
-        if session is None or not hmac.compare_digest(session.secret_hash, secret_hash):
+        if (
+            session is None
+            or session.identity != connection.identity
+            or not hmac.compare_digest(session.secret_hash, secret_hash)
+        ):
             connection.send(
                 FrameType.SESSION_ENDED, session_id, "unknown", replica.multiplexer.index
             )
@@ -393,7 +411,14 @@ class Clients:
         read = PendingRead(
             connection, request_id, at_least, connection.session_id, after_sequence, body, count
         )
-        overload = self.replica.reads.overload(read, self.replica.config.limits)
+        overload: FolkmootError | None = self.replica.reads.overload(read, limits)
+        if connection.identity not in ("", LOCAL):
+            gatekeeper = self.replica.gatekeeper
+            gatekeeper.check_client(connection)
+            if gatekeeper.must_catch_up(connection):
+                level = Consistency.LINEARIZABLE
+            if overload is None and operations != _DOES_IT_SERVE:
+                overload = gatekeeper.spend(connection, count, now)
         if overload is not None:
             if connection.link.is_full:
                 raise overload  # it does not read its answers: the refusal would wait, too
@@ -444,7 +469,13 @@ class Clients:
 
     def _admin(self, connection: ClientConnection, body: bytes, now: float) -> None:
         self.backlog.work += ADMIN_WORK
-        answer(self.replica, connection, decode(FrameType.ADMIN, body), now)
+        question = decode(FrameType.ADMIN, body)
+        if self.replica.gatekeeper.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
+            read = PendingRead(connection, 0, 0, 0, 0, body, 0, is_question=True)
+            self._make_room_for(read)
+            self._when_current(read)
+        else:
+            answer(self.replica, connection, question, now)
 
     # answers out
 
@@ -474,6 +505,10 @@ class Clients:
             self.closed(connection)
             return
         session = self.replica.multiplexer.sessions.get(opened.session_id)
+        if session is not None and session.identity != connection.identity:
+            self.refuse(connection, PermissionDenied("this secret is another identity's"))
+            return
+        self.replica.gatekeeper.is_current = True
         # One that was opened before may have ended in the same batch: the client hears so next.
         sequence = 0 if session is None else session.sequence
         delivery = None if session is None else SessionDelivery(session, sequence + 1, 0)

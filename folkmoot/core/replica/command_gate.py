@@ -70,6 +70,8 @@ class CommandGate:
                 self._refuse(connection, first, Overloaded.code, overload)
                 return
         group = Group(Kind.COMMANDS, count, body, operations)
+        if replica.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
+            group = replica.gatekeeper.sift(connection, group, now)
         group = admitted(group, replica.multiplexer, replica.member_types)
         shortage = replica.shortage(now)
         if shortage is not None:
@@ -88,6 +90,8 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
+        if replica.gatekeeper.record is not None:
+            replica.gatekeeper.audit_commands(connection, group)
         outstanding.add_commands(session_id, group, now)
 
     def look_at_held(self, now: float) -> None:

@@ -63,6 +63,11 @@ class ClientConnection:
     """The server's list of connections with output; this one is in it while `out` is not empty."""
     origin: str = ""
     """Where the client connects from (see `transport/address.py`); empty: unknown."""
+    identity: str = ""
+    """Who it has proved to be (core/state/policy.py)."""
+    needs_token: bool = False
+    """It is encrypted and has no certificate: its HELLO has to prove who it is."""
+    token_hash: bytes = attrs.field(default=b"", repr=False)
     greeted: bool = False
     session_id: int = 0
     delivery: SessionDelivery | None = None

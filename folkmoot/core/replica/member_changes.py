@@ -38,6 +38,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.levels import Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
+from folkmoot.core.state.machine import operates
 from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
@@ -487,6 +488,7 @@ def caught_up(present: Configuration, newcomers: Collection[NodeId]) -> Configur
     )
 
 
+@operates
 def join(
     replica: Replica,
     now: float,
@@ -515,6 +517,7 @@ def join(
     return replica.member_changes.join(now, info, levels)
 
 
+@operates
 def remove_member(
     replica: Replica,
     now: float,
@@ -526,6 +529,7 @@ def remove_member(
     return replica.member_changes.remove(now, node_id, after, is_forced=is_forced)
 
 
+@operates
 def promote_member(
     replica: Replica, now: float, node_id: int, after: Entry, replaces: Entry
 ) -> int | None:
@@ -533,6 +537,7 @@ def promote_member(
     return replica.member_changes.promote(now, node_id, after, replaces)
 
 
+@operates
 def demote_member(
     replica: Replica,
     now: float,

@@ -65,6 +65,8 @@ class PendingRead:
     """How many operations have not been answered."""
     resume: tuple[int, bytes, int, int] | None = None
     """Not a read but a session that wants to be resumed: it needs the log's end just the same."""
+    is_question: bool = attrs.field(default=False, kw_only=True)
+    """Not a read but an ADMIN frame, which is to be judged by the newest access rules."""
     refusal: str = ""
     """Why its operations are not asked, but refused."""
     operations: Iterator[Any] | None = attrs.field(default=None, repr=False)

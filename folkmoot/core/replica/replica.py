@@ -34,6 +34,7 @@ from folkmoot.core.raft import Configuration, Raft, Ready, Role, Write
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.gatekeeper import Gatekeeper
 from folkmoot.core.replica.greeting import Greeting
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.member_changes import MemberChanges
@@ -154,6 +155,7 @@ class Replica:
         )
         self.reads = ReadQueue()
         self.member_types = MemberTypes(multiplexer.directory.calls())
+        self.gatekeeper = Gatekeeper(self)
         self.clients = Clients(self)
         self.trace: Callable[[Any], None] = lambda event: None
         """Told every event that a server's log is to say: see `TraceEvent`."""
@@ -437,6 +439,8 @@ class Replica:
 
     def _tell(self, applied: Applied, now: float) -> None:
         clients = self.clients
+        if applied.audited:
+            self.gatekeeper.applied(applied.audited)
         for results in applied.results:
             if results.untaken is not None:
                 self.upkeep.look()

@@ -24,6 +24,7 @@ from folkmoot.core.replica.member_changes import (
     remove_member,
 )
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
+from folkmoot.core.state.machine import declared_action, for_anybody, needs, operates
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.core.state.signature import INDEX_MAX, Between, Operation, operation_of
 from folkmoot.core.types import NodeId
@@ -39,6 +40,7 @@ BROKEN_MAX = 20
 """Broken resources in a status."""
 
 
+@for_anybody
 def status(replica: Replica, now: float) -> dict[str, object]:
     """This server's view of the cluster and of itself. Times in seconds, sizes in bytes."""
     raft, multiplexer = replica.raft, replica.multiplexer
@@ -144,6 +146,7 @@ def _loop(replica: Replica) -> dict[str, object]:
     }
 
 
+@operates
 def transfer_leader(replica: Replica, now: float, node_id: int) -> int:
     """Hand leadership to a member (0: the best one).
 
@@ -166,6 +169,7 @@ def transfer_leader(replica: Replica, now: float, node_id: int) -> int:
     return replica.raft.last_index
 
 
+@operates
 def drain(
     replica: Replica,
     now: float,
@@ -182,6 +186,7 @@ def drain(
     return {"sessions": len(replica.clients.by_session), "leads": leader == replica.node_id}
 
 
+@operates
 def sessions(
     replica: Replica, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
 ) -> list[dict[str, object]]:
@@ -192,6 +197,7 @@ def sessions(
             "session_id": session.id,
             "name": session.client_name,
             "origin": session.origin,
+            "identity": session.identity,
             "timeout_ms": session.timeout_ms,
             "silent_ms": max(multiplexer.time - session.last_seen, 0),
             "pending_events": session.events.count,
@@ -201,11 +207,13 @@ def sessions(
     ]
 
 
+@needs("read")
 def explain(replica: Replica, now: float, name: str) -> dict[str, object]:
     """What has happened lately to the resource of that name, as far as this server knows."""
     return replica.multiplexer.explain(name)
 
 
+@for_anybody
 def report_loss(
     replica: Replica,
     now: float,
@@ -236,6 +244,14 @@ ADMIN_OPERATIONS: Mapping[str, Operation] = {
     )
 }
 """Their arguments are checked like those of a machine's operations."""
+_ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
+_UNAUDITED = frozenset({"sessions", "snapshot_read", "snapshot_end"})
+"""They change nothing, and are asked again and again."""
+
+
+def action_of(operation: str) -> str:
+    """Return the right that a question needs. Backups are for administrators."""
+    return _ACTIONS.get(operation, "admin")
 
 
 ANSWER_BYTES_PER_WORK = 512
@@ -254,15 +270,21 @@ def answer(replica: Replica, connection: ClientConnection, question: list[Any], 
         connection.put(frame)
 
     backups = replica.snapshots.backups.operations
+    gatekeeper, action = replica.gatekeeper, action_of(operation)
     try:
+        gatekeeper.check_question(connection, operation, action, arguments)
         if operation in ADMIN_OPERATIONS:
             ADMIN_OPERATIONS[operation].check(arguments)
-            reply(ADMIN_OPERATIONS[operation].function(replica, now, *arguments))
+            result = ADMIN_OPERATIONS[operation].function(replica, now, *arguments)
+            reply(gatekeeper.censored(connection, result) if operation == "status" else result)
         elif operation in backups:
             backups[operation](connection, arguments, reply, now)
         else:
             known = sorted([*ADMIN_OPERATIONS, *backups])
             raise BadCommand(f"no such operation: {operation!r}; known are {known}")
+        if action == "admin" and operation not in _UNAUDITED:
+            numbers = [one for one in arguments if isinstance(one, int)]
+            gatekeeper.audit("admin", connection, operation=operation, arguments=numbers)
     except FolkmootError as error:
         text = Exception.__str__(error)
         connection.send(FrameType.ADMIN_RESULT, request_id, error.code, text)

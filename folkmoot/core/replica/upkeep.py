@@ -83,6 +83,7 @@ class Upkeep:
             replica.clients.gate.look_at_held(now)
         if replica.reserves.wants_look(now):
             self._look_at_reserves(now)
+        replica.gatekeeper.review()
         raft.tick(now)
         is_changed = self._is_waiting or raft.configuration is not self._followed
         if is_changed or now >= self._members_due:

@@ -29,6 +29,7 @@ from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.greeting import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, PEER_FRAME_BYTES_MAX
+from folkmoot.core.state.policy import LOCAL
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import origin_of
 from folkmoot.transport.credentials import NODE
@@ -154,11 +155,14 @@ class IncomingLinks:
         link.immediate, link.farewell = True, refusal
         clients, most = self.replica.clients, self.replica.connections_max
         connection = ClientConnection(link, clients.answers.unflushed, origin_of(link.remote))
+        is_local = link.identity is None and self.replica.config.is_embedded
+        connection.identity = LOCAL if is_local else link.identity or ""
+        connection.needs_token = link.identity == ""
         client = _ClientLink(self, link, connection, self._clock())
         link.on_room = client.on_room
         if self.is_closing:
             clients.refuse(connection, Overloaded("this server is stopping"))
-        elif len(clients.connections) >= most and not self._make_room(connection.origin):
+        elif len(clients.connections) >= most and not self._make_room(connection):
             clients.refuse(connection, Overloaded(f"{most} clients are connected, the limit"))
         else:
             self.replica.add_connection(connection)
@@ -198,15 +202,18 @@ class IncomingLinks:
         for member in list(self.members):
             member.link.close(reason)
 
-    def _make_room(self, origin: str) -> bool:
-        """Send a client away for one of this origin; say whether there was one that gives way."""
+    def _make_room(self, newcomer: ClientConnection) -> bool:
+        """Send a client away for a newcomer; say whether there was one that gives way. Who has
+        proved nothing yet takes no place from who has.
+        """
         clients = self.replica.clients
-        greatest, most = None, clients.origins[origin] + 1
+        greatest, most = None, clients.origins[newcomer.origin] + 1
         for client in list(islice(self.client_links, LOOKS_MAX)):
             connection = client.connection
             if connection not in clients.connections:
                 continue  # it is leaving already
-            if self.replica.snapshots.backups.is_saving(connection):
+            is_above = newcomer.needs_token and connection.identity
+            if is_above or self.replica.snapshots.backups.is_saving(connection):
                 self.client_links.move_to_end(client)
                 continue
             if connection.session_id:

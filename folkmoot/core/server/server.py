@@ -41,6 +41,7 @@ from folkmoot.core.levels import lacking
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.replica.founding import founded_alone, new_identity
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
@@ -136,7 +137,9 @@ class Server:
             self.disk.close()
             raise
         listeners: list[Listener] = []
+        trail = None
         try:
+            trail = self._begin_audit()
             async with anyio.create_task_group() as tasks:
                 self.peers.begin(tasks, self.replica.greeting, self.replica.standing)
                 listeners.extend(await self._listen())
@@ -150,8 +153,18 @@ class Server:
                 for listener in listeners:
                     await listener.aclose()
             self._close_links()
+            if trail is not None:
+                trail.close()
             self.disk.close()
             self._stopped.set()
+
+    def _begin_audit(self) -> AuditTrail | None:
+        if not self.config.audit.directory:
+            return None
+        trail = AuditTrail(self.config.audit, self.config.node_id, self.unix_clock)
+        trail.replayed_to = self.replica.raft.last_index
+        self.replica.gatekeeper.record = trail.add
+        return trail
 
     async def _identity(self) -> Identity:
         """Return whose data directory it has to be, or will be if there is none yet."""

@@ -82,8 +82,9 @@ def beginning(
     first = LogPoint(point.index + bump, point.term, point.log_time)
     epoch = table.epoch + 1
     configuration = attrs.evolve(Configuration.bootstrap(members), levels=state.levels)
-    floor = state.sessions.floor
-    core = encode_core(first.index, state.time, floor, state.epoch, state.levels, state.unix_offset)
+    core = encode_core(
+        first.index, state.time, state.sessions, state.epoch, state.levels, state.unix_offset
+    )
     records: dict[RecordKey, bytes] = {
         (RecordKind.CORE, 0): core,
         (RecordKind.CONFIGURATION, 0): pack([configuration.index, configuration.encode()]),

@@ -12,6 +12,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.audit import Audited
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.state.machine_faults import ResourceFailed
 
@@ -128,3 +129,4 @@ class Applied:
     failed: list[ResourceFailed] = attrs.field(factory=list)
     """Resources that have broken."""
     found: list[Found] = attrs.field(factory=list)
+    audited: list[Audited] = attrs.field(factory=list)

@@ -123,6 +123,9 @@ class CommandRunner:
             self._frame.leave()
             operations = operations[repeated:]
         if operations:
+            self._context.session, self._context.identity = session.id, session.identity
+            if self._sessions.policy.quotas:
+                self._directory.quotas.begin_frame()
             self._run(session, operations, index + repeated, is_checked=group.is_checked)
 
     def _with_known_faults(self, operations: list[Any], index: int) -> list[object]:
@@ -135,7 +138,7 @@ class CommandRunner:
                 reference, name, *rest = operations[entry - index]
                 if name == TOGETHER or fault.error.startswith(BESIDE):
                     continue  # another resource's: see core/state/together.py
-                operations[entry - index] = [reference, FailingName(fault), *rest]
+                operations[entry - index] = [reference, FailingName(fault, name), *rest]
         return operations
 
     def _run(
@@ -150,12 +153,13 @@ class CommandRunner:
         taking = iter(operations[: self._room(session)])
         values: list[object] = []
         errors: list[list[Any]] = []
-        context.session = session.id
         for operation in taking:
             if bytes_free <= 0:
                 break
             context.index = index
             try:
+                if self._sessions.policy.is_active:
+                    self._directory.admit(context, operation)
                 resource_id = operation[0]
                 if (
                     type(resource_id) is int

@@ -19,6 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import NoReturn, TypeVar, cast
 
+from folkmoot.core.audit import Audited
 from folkmoot.core.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError, UsageError
@@ -76,12 +77,14 @@ _NOBODY = cast("Resource", _Nobody())
 class ReadContext:
     """The context of a query."""
 
-    __slots__ = ("_sessions", "index", "session", "time")
+    __slots__ = ("_sessions", "identity", "index", "session", "time")
 
     def __init__(self, sessions: SessionTable) -> None:
         self.index = 0
         self.time = 0
         self.session = 0
+        self.identity = ""
+        """Of the client whose read or command it is."""
         self._sessions = sessions
 
     def client_name(self, session: int) -> str:
@@ -119,6 +122,7 @@ class EntryContext(ReadContext):
         "_retained_items",
         "_speaks_itself",
         "_superseded_items",
+        "audited",
         "bereft",
         "dirty",
         "effect",
@@ -135,6 +139,7 @@ class EntryContext(ReadContext):
         "replaced",
         "resource",
         "retained",
+        "revoked",
         "settled",
         "silent_work",
         "told",
@@ -165,6 +170,10 @@ class EntryContext(ReadContext):
         """
         self.replaced: list[Session] = []
         """Sessions that another one has taken over in this entry."""
+        self.revoked: list[Session] = []
+        """Sessions that end with this entry, as it takes rights away that they use."""
+        self.audited: list[Audited] = []
+        """What this batch has done that belongs into the audit trail."""
         self.bereft: set[int] = set()
         """Resources that may have no session and nothing to keep any more."""
         self.dirty: dict[int, None] = {}
@@ -242,6 +251,11 @@ class EntryContext(ReadContext):
             (self.time, self.index, what, session, name, token, waited_ms, why, by),
         )
 
+    def audit(self, event: str, /, **details: object) -> None:
+        """Note what the present command does, for the audit trail."""
+        details = {"session": self.session, **details}
+        self.audited.append(Audited(event, self.identity, details, self.index))
+
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which choice was made (see `Context.fulfilled`)."""
         choice, found = request >> NUMBER_BITS, self._sessions.get(session)
@@ -289,12 +303,12 @@ class EntryContext(ReadContext):
         reached = self.publications.setdefault(resource_id, [])
         event = b""
         source = KEPT if keep else resource_id
-        changes = self._changes
+        changes, is_ruled = self._changes, self._sessions.policy.is_on and not self._speaks_itself
         told, passed = self.told, 0
         try:
             for target in targets:  # type: ignore[union-attr]
                 session = self._sessions.get(target)
-                if session is None:
+                if session is None or (is_ruled and not self._may_hear(session)):
                     passed += 1
                     continue
                 session_id = session.id  # `target` may be True, or 2.0
@@ -328,6 +342,9 @@ class EntryContext(ReadContext):
                 self.worked(passed)
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
+
+    def _may_hear(self, session: Session) -> bool:
+        return self._sessions.policy.allows(session.identity, "read", self.resource.name)
 
     def set_deadline(self, key: str, time: int) -> None:
         """Set or move the deadline of a key (see `Context.set_deadline`)."""

@@ -21,7 +21,7 @@ refused that could go on.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 import attrs
@@ -29,7 +29,6 @@ import attrs
 from folkmoot.core.errors import BadCommand, Deadlock
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.resource import Resource
     from folkmoot.core.state.sessions import Session
 
 NAMED_MAX = 100
@@ -270,13 +269,15 @@ class _Knot:
 def deadlock(
     task: BlockedTask,
     links: Sequence[tuple[int, BlockedTask]],
-    resources: Mapping[int, Resource],
+    name_of: Callable[[int], str],
     client_name: Callable[[int], str],
 ) -> Deadlock:
-    """Say who waits for whom, as `circle` has found it."""
+    """Say who waits for whom, as `circle` has found it. `name_of` is empty for a secret."""
     text = "this task would wait for ever"
     for position, (resource_id, other) in enumerate(links[:LINKS_MAX]):
-        text += f"{', who waits for' if position else ': for'} {resources[resource_id].name!r}, "
+        if not name_of(resource_id):
+            return Deadlock(f"{text}, who waits for something that this client may not read")
+        text += f"{', who waits for' if position else ': for'} {name_of(resource_id)!r}, "
         who = f"{client_name(other.session)} (session {other.session})"
         text += "which this task holds" if other is task else f"held by {who}"
     return Deadlock(text + (", and so on" if len(links) > LINKS_MAX else ""))

@@ -23,6 +23,7 @@ from itertools import takewhile
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.context import ASIDE_MAX, EntryContext
 from folkmoot.core.state.deadlines import Deadlines
+from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.session_end import SessionEnd, as_many_as_fit
@@ -69,6 +70,7 @@ class EntryFrame:
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
+        context.audited = self.applied.audited
         context.index = first_index
         if self._deadlines.count_all:
             self._fire()
@@ -150,6 +152,8 @@ class EntryFrame:
         context = self.context
         while context.replaced:
             self.end(context.replaced.pop(), "closed")
+        while context.revoked:
+            self.end(context.revoked.pop(), REVOKED, early=True)
         while context.overflowed:
             for session_id in sorted(context.overflowed):
                 self._settle(session_id)

@@ -44,16 +44,20 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Literal, Protocol, Self, TypeVar
+from typing import Any, ClassVar, Protocol, Self, TypeVar
 
 import attrs
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, Levels
+from folkmoot.core.state.policy import ACTIONS, ANYBODY, Action
 from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+ITEM_BYTES = 100
+"""What a key, a message or a job counts for in `stored_bytes` beside its own bytes."""
 
 
 class QueryContext(Protocol):
@@ -232,10 +236,36 @@ def frees_if(condition: Callable[..., bool]) -> Callable[[F], F]:
     return mark
 
 
+def needs(action: Action) -> Callable[[F], F]:
+    """Mark an operation with the right that a client needs for it (core/state/policy.py).
+
+    Without this a query needs "read", and a command the `action` of its class.
+    """
+
+    def mark(function: F) -> F:
+        function.folkmoot_action = action  # type: ignore[attr-defined]
+        return function
+
+    return mark
+
+
 def operates(function: F) -> F:
-    """Mark a command that takes something from others, as an operator does."""
-    function.folkmoot_action = "operate"  # type: ignore[attr-defined]
+    """Mark a command that takes something from others, as an operator does: it needs "admin"."""
+    return needs("admin")(function)
+
+
+def for_anybody(function: F) -> F:
+    """Mark an operation of the servers' own that needs no right."""
+    function.folkmoot_action = ANYBODY  # type: ignore[attr-defined]
     return function
+
+
+def declared_action(function: Callable[..., object]) -> str:
+    """Return what an operation of the servers' own needs. None of these has a default."""
+    action: str | None = getattr(function, "folkmoot_action", None)
+    if action is None:
+        raise UsageError(f"{function.__qualname__} does not say which right it needs: mark it")
+    return action
 
 
 def query(function: F) -> F:
@@ -287,9 +317,10 @@ class Machine:
     """The names that a configuration may have, each with the type of its value, as operations have
     it: `{"burst": int}`, `{"burst": Annotated[int, Between(1, 100)]}`.
     """
-    action: ClassVar[Literal["write", "lock"]] = "write"
-    """What its commands do, in the words of `action_of`, but for those that are marked `operates`.
-    """
+    action: ClassVar[Action] = "write"
+    """The right that its commands need, but for those that are marked by `needs`."""
+    actions: ClassVar[Mapping[str, str]] = {}
+    """The right that each operation needs, by name."""
     commands: Mapping[str, Operation] = {}
     """By name, like `queries`. A resource's machine has both as its cluster's limits make them."""
     queries: Mapping[str, Operation] = {}
@@ -310,6 +341,11 @@ class Machine:
                     cls.__name__, function
                 )
         cls.commands, cls.queries = commands, queries
+        cls.actions = {
+            name: getattr(operation.function, "folkmoot_action", usual)
+            for operations, usual in ((queries, "read"), (commands, cls.action))
+            for name, operation in operations.items()
+        }
         cls.settings = {
             name: rule_of(annotation).under(LimitsConfig())
             for name, annotation in cls.configuration.items()
@@ -334,15 +370,14 @@ class Machine:
             if wrong is not None:
                 raise ConfigError(f"{name} of a {self.type_name} {wrong}")
 
-    @classmethod
-    def action_of(cls, name: str) -> str:
-        """Return what an operation does: "read", "write", "lock" (take, and give back) or "operate"
-        (take from others). So it can be said who may do what, whatever primitives there are.
-        """
-        if name in cls.queries:
-            return "read"
-        action: str = getattr(cls.commands[name].function, "folkmoot_action", cls.action)
-        return action
+    @property
+    def stored_bytes(self) -> int:
+        """About how much it stores, for quotas. It follows from the state, and costs nothing."""
+        return 0
+
+    def watches_of(self, session: int) -> int:
+        """Return how many filters a session has subscribed with, for quotas."""
+        return 0
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy into an empty machine as much of the state as these commands, (name, arguments)
@@ -486,6 +521,7 @@ class Registry:
                 other = machines[kind.type_name].__name__
                 raise UsageError(f"{kind.__name__} and {other} are both {kind.type_name!r}")
             _check_retention(kind)
+            _check_actions(kind)
             machines[kind.type_name] = kind
         return cls(machines)
 
@@ -507,6 +543,15 @@ _FOREIGN = {
     Retention.STATE: ("remainder", "restore_remainder", "restore_item", "trim"),
     Retention.ENTRIES: ("restore",),
 }
+
+
+def _check_actions(kind: type[Machine]) -> None:
+    """Raise UsageError for an operation of which it is not known who may do it."""
+    for name, action in kind.actions.items():
+        if action not in ACTIONS:
+            raise UsageError(
+                f"{kind.__name__}.{name} needs the right {action!r}: there are {', '.join(ACTIONS)}"
+            )
 
 
 def _check_retention(kind: type[Machine]) -> None:

@@ -99,11 +99,13 @@ class FailingName(str):
     """Takes the place of a command's name where the command is known to fail: no machine has it."""
 
     fault: Fault
+    command: str
+    """The name that it stands for."""
 
-    def __new__(cls, fault: Fault) -> FailingName:
+    def __new__(cls, fault: Fault, command: str) -> FailingName:
         """Make one that is no command's name."""
         name = super().__new__(cls, f"{fault.call} at entry {fault.index}")
-        name.fault = fault
+        name.fault, name.command = fault, command
         return name
 
 

@@ -28,6 +28,7 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator,
 from contextlib import suppress
 from typing import Any, Self
 
+from folkmoot.core.audit import Audited
 from folkmoot.core.batch import Batch, Group, Kind
 from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.config import LimitsConfig
@@ -241,7 +242,7 @@ class Multiplexer:
         """
         self._frame.context.settled, self._frame.context.told_faults = settled, told
 
-    def query(self, session: int, operation: list[Any]) -> Any:
+    def query(self, session: int, operation: list[Any], identity: str = "") -> Any:
         """Answer a read, `[resource, name, args]`, from the present state. Changes nothing. It has
         the shape of an operation: see `check_operation`.
 
@@ -251,6 +252,9 @@ class Multiplexer:
         """
         context = self._read_context
         context.index, context.time, context.session = self.index, self.time, session
+        context.identity = identity
+        if self.sessions.policy.is_on:
+            self.directory.authorizer.check(identity, operation)
         if len(operation) == 4:
             raise BadCommand("a read takes no fence")
         resource = self.directory.itself
@@ -314,8 +318,9 @@ class Multiplexer:
         O(1): what it serialises later, in steps, is as of now, whatever is applied meanwhile.
         """
         assert self._usable, "used after a fault"
-        floor = self.sessions.floor
-        core = encode_core(self.index, self.time, floor, self.epoch, self.levels, self.unix_offset)
+        core = encode_core(
+            self.index, self.time, self.sessions, self.epoch, self.levels, self.unix_offset
+        )
         freeze = self._changes.freeze(self.index, self.time, core, self.directory.trim_entry)
         self._frame.context.begin_period()
         return freeze
@@ -373,6 +378,7 @@ class Multiplexer:
                 [pack(session.snapshot()) for _, session in sorted(self.sessions.leaving.items())],
                 self._deadlines.snapshot(),
                 *([dict(self.levels)] if self.levels else []),
+                *self.sessions.policy.as_data(),
             ]
         )
 
@@ -401,6 +407,8 @@ class Multiplexer:
             fields = unpack(group.payload)
             if type(fields) is dict:
                 self.levels = fields.get("levels", {})
+                who = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
+                self._frame.applied.audited.append(Audited("members", "", who, index))
         lacks = lacking(self.levels, self._registry.levels)
         if lacks:
             raise ConfigError(
@@ -417,30 +425,37 @@ class Multiplexer:
 
     def _open_session(self, group: Group, index: int) -> None:
         try:
-            secret_hash, timeout_ms, client_name, origin = decode_open(group.payload)
+            secret_hash, timeout_ms, client_name, origin, identity = decode_open(group.payload)
         except RemoteProtocolError:
             return  # it has no client to answer
         session = self.sessions.by_secret(secret_hash)
-        if session is not None:
+        if session is None:
+            try:
+                self._make_place(origin, identity)
+            except LimitExceeded as error:
+                self._frame.applied.opened.append(Opened(secret_hash, 0, 0, error_fields(error)))
+                return
+            session = Session(index, secret_hash, timeout_ms, client_name, self.time, self.time)
+            session.origin, session.identity = origin, identity
+            self._changes.add_session(session)
+            self.sessions.add(session)
+        elif session.identity == identity:  # another one's server does not hand it out
             self._changes.touch_session(session)
             if session.is_unused:  # and still is
                 session.opened_at = self.time
             session.last_seen = self.time
-        else:
-            places = self.sessions.places
-            refusal = places.refusal(origin)
-            unused = None if refusal is None else places.unused_for(origin)
-            if unused is not None:
-                self._frame.end(unused, "expired")
-            elif refusal is not None:
-                error = error_fields(LimitExceeded(refusal))
-                self._frame.applied.opened.append(Opened(secret_hash, 0, 0, error))
-                return
-            session = Session(index, secret_hash, timeout_ms, client_name, self.time, self.time)
-            session.origin = origin
-            self._changes.add_session(session)
-            self.sessions.add(session)
         self._frame.applied.opened.append(Opened(secret_hash, session.id, session.timeout_ms, None))
+
+    def _make_place(self, origin: str, identity: str) -> None:
+        """See to it that there is room for one more session. Raises LimitExceeded."""
+        count = len(self.sessions.by_identity.get(identity, ()))
+        self.directory.quotas.check(identity, "sessions", count)
+        refusal = self.sessions.places.refusal(origin)
+        if refusal is not None:
+            unused = self.sessions.places.unused_for(origin)
+            if unused is None:
+                raise LimitExceeded(refusal)
+            self._frame.end(unused, "expired")
 
     def _keep_alive(self, group: Group, index: int) -> None:
         try:

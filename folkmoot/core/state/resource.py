@@ -7,6 +7,7 @@ Pure: no I/O, no clock, no randomness. Resources are made and kept by
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 import attrs
 
@@ -47,9 +48,12 @@ class Resource:
     type_name: str
     version: int
     config: dict[str, object]
-    creator: int
+    creator: int | str
+    """The identity of the client that made it; the session of one that has none."""
     machine: Machine = attrs.field(repr=False)
     sessions: set[int] = attrs.field(factory=set, repr=False)
+    writers: tuple[str, ...] = ()
+    """The other identities for whose quotas its bytes count."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
@@ -62,6 +66,19 @@ class Resource:
     def fault(self) -> Fault | None:
         """Why it is broken; None: it is not."""
         return self.machine.fault if isinstance(self.machine, BrokenMachine) else None
+
+    @property
+    def charged_to(self) -> tuple[str, ...]:
+        """The identities for whose quotas its bytes count."""
+        return (self.creator, *self.writers) if isinstance(self.creator, str) else self.writers
+
+    @classmethod
+    def restored(cls, identity: list[Any], machine: Machine) -> Resource:
+        """Make the one that `identity` described."""
+        resource_id, name, type_name, version, config, users = identity
+        creator, *writers = users if type(users) is list else [users]
+        fields = resource_id, name, type_name, version, config, creator, machine
+        return cls(*fields, writers=tuple(writers))
 
     def give_up(self, fault: Fault) -> None:
         """Be broken from now on."""
@@ -115,8 +132,9 @@ class Resource:
         return by_machine(error) if is_by_machine else error
 
     def identity(self) -> list[object]:
-        """Return all of it that never changes, as a record begins with it."""
-        return [self.id, self.name, self.type_name, self.version, self.config, self.creator]
+        """Return what it is and whose, as a record begins with it."""
+        users = [self.creator, *self.writers] if self.writers else self.creator
+        return [self.id, self.name, self.type_name, self.version, self.config, users]
 
     @property
     def record_method(self) -> str:

@@ -18,17 +18,19 @@ Leaving. `close` gives up what the session has in a resource, as if the session 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
 
+from folkmoot.core.audit import DENIED
 from folkmoot.core.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
     LimitExceeded,
+    PermissionDenied,
     ResourceDeleted,
     ResourceTypeError,
     StorageFull,
@@ -36,11 +38,25 @@ from folkmoot.core.errors import (
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.space_shortage import Shortage, Supply
+from folkmoot.core.state.authorizer import Authorizer
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, deadlock
-from folkmoot.core.state.machine import Machine, Registry, command, frees, query
-from folkmoot.core.state.machine_faults import BrokenMachine, broken
+from folkmoot.core.state.machine import (
+    Machine,
+    Registry,
+    command,
+    declared_action,
+    for_anybody,
+    frees,
+    needs,
+    operates,
+    query,
+)
+from folkmoot.core.state.machine_faults import BrokenMachine, FailingName, broken
+from folkmoot.core.state.policy import CLIENT
+from folkmoot.core.state.policy_commands import PolicyCommands
+from folkmoot.core.state.quotas import Quotas
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
@@ -54,7 +70,7 @@ LIST_MAX = 1000
 """Resources on one page of `list`."""
 TOGETHER = "together"
 """The command that marks several others."""
-REFUSALS = frozenset({"refuse", "no_room"})
+REFUSALS = frozenset({"refuse", "no_room", "deny"})
 """Commands that stand in the log for others, and raise why those were not taken."""
 _NONE: Mapping[int, Resource] = {}
 FREEING_MAX = 1000
@@ -90,7 +106,7 @@ class _NoRoom(CommandError):
     code = StorageFull.code
 
 
-class Directory(Machine):
+class Directory(PolicyCommands):
     """All named resources, by id and by name.
 
     - `resources` and `_by_name` hold the same objects; ids rise in the order of creation.
@@ -112,6 +128,8 @@ class Directory(Machine):
         """Those of them that are broken."""
         self.itself = Resource(DIRECTORY, "", self.type_name, 1, {}, 0, self)
         self.types = ResourceTypes(registry, limits)
+        self.authorizer = Authorizer(self, sessions)
+        self.quotas = Quotas(self, sessions, changes)
         self._limits = limits
         self._sessions = sessions
         self._deadlines = deadlines
@@ -120,6 +138,7 @@ class Directory(Machine):
         self._names = SortedKeys[str]()
 
     @command
+    @needs("create")
     def open(
         self,
         context: EntryContext,
@@ -141,6 +160,7 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def close(self, context: EntryContext, ids: Annotated[_Ids, Count(1)]) -> _Ids | None:
         """Leave the resources with these ids; passes over what the session has not open. Return
         those that stay open, if any, as there is something in them that goes with the session.
@@ -159,6 +179,7 @@ class Directory(Machine):
 
     @command
     @frees
+    @needs("delete")
     def delete(self, context: EntryContext, resource_id: int) -> None:
         """Delete a resource and all that is in it; tell the sessions that have it open."""
         resource = self.resources.get(resource_id)
@@ -166,6 +187,7 @@ class Directory(Machine):
             raise deleted(resource_id)
         context.publish_for(resource, sorted(resource.sessions), "deleted")
         context.note("deleted", context.session)
+        context.audit("deleted", name=resource.name)
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource_id)
         context.count_work(self._deadlines.count(resource_id))
@@ -173,6 +195,7 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def choice_over(self, context: EntryContext, choice: Request) -> None:
         """Forget a choice: the session has withdrawn all other requests (see core/choice.py)."""
         session = self._session(context)
@@ -180,6 +203,7 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def offer(
         self,
         context: EntryContext,
@@ -205,6 +229,7 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def take_over(
         self,
         context: EntryContext,
@@ -220,6 +245,8 @@ class Directory(Machine):
         session, old = self._session(context), self._sessions.get(session_id)
         if old is None or old is session or old.heir is None or old.heir[0] != hash_secret(secret):
             return []
+        if old.identity != session.identity:
+            raise PermissionDenied("this offer is another identity's: take it over as the same one")
         found = [old.opened[one] for one in dict.fromkeys(old.heir[1]) if one in old.opened]
         if len(session.opened) + len(found) > OPENED_MAX:
             raise LimitExceeded(f"session {session.id} has too many resources open to take over")
@@ -237,6 +264,7 @@ class Directory(Machine):
 
     @command
     @frees  # it may end a wait
+    @for_anybody
     def blocked(
         self,
         context: EntryContext,
@@ -265,10 +293,11 @@ class Directory(Machine):
         )
         if links:
             tasks.remove(session, number)
-            raise deadlock(task, links, self.resources, context.client_name)
+            raise deadlock(task, links, partial(self._readable_name, context), context.client_name)
 
     @command
     @frees
+    @for_anybody
     def unblocked(self, context: EntryContext, number: Request) -> None:
         """Note that a task of the session waits no more."""
         session = self._session(context)
@@ -277,6 +306,7 @@ class Directory(Machine):
 
     @command
     @frees  # so that it stays in the log: else those behind it would be done one by one
+    @for_anybody
     def together(
         self,
         context: EntryContext,
@@ -289,11 +319,13 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def require(self, context: EntryContext) -> None:
         """Do nothing. With a fence, it is a condition of a transaction."""
         context.accept()
 
     @command
+    @for_anybody
     def no_room(
         self,
         context: EntryContext,
@@ -310,23 +342,39 @@ class Directory(Machine):
 
     @command
     @frees
+    @for_anybody
     def refuse(self, context: EntryContext, reason: str) -> None:
         """Answer for a command that could never have been right (see core/replica/admission.py)."""
         raise BadCommand(reason)
 
+    @command
+    @frees
+    @for_anybody
+    def deny(self, context: EntryContext, reason: str, is_over_quota: bool) -> None:
+        """Answer for a command that its client may not give (see core/replica/gatekeeper.py)."""
+        raise LimitExceeded(reason) if is_over_quota else PermissionDenied(reason)
+
     @query
+    @operates
+    def usage(self, context: ReadContext, identity: str) -> dict[str, int]:
+        """Return how much an identity uses of what quotas limit."""
+        return self.quotas.usage_of(identity)
+
+    @query
+    @needs("read")
     def find(self, context: ReadContext, name: str) -> Row | None:
         """Return the resource of that name, or None."""
         resource = self._by_name.get(name)
         return None if resource is None else _row(resource)
 
     @query
+    @for_anybody
     def list(self, context: ReadContext, prefix: str, after: str, limit: int) -> _Rows:
         """Return the resources whose names have the prefix and lie behind `after`, in order."""
         if not 1 <= limit <= LIST_MAX:
             raise BadCommand(f"list: a limit of {limit}; it must lie between 1 and {LIST_MAX}")
         rows: _Rows = []
-        for name in self._names.walk(max(prefix, after)):
+        for name in self._readable_names(context, max(prefix, after)):
             if len(rows) == limit or not name.startswith(prefix):
                 break
             if name != after:
@@ -334,18 +382,22 @@ class Directory(Machine):
         return rows
 
     @query
+    @for_anybody
     def count(self, context: ReadContext) -> int:
-        """Return how many resources there are."""
-        return len(self.resources)
+        """Return how many resources there are; to who is no administrator, how many it has made."""
+        if self._sessions.policy.allows(context.identity, "admin"):
+            return len(self.resources)
+        return self.quotas.created[context.identity]
 
     @query
+    @for_anybody
     def blocked_tasks(self, context: ReadContext) -> _BlockedRows:
         """Return the tasks that hold something while they wait: [session, client's name, names of
         what it waits for, names of what it holds] each: the first of them.
         """
 
         def names(claims: Sequence[Claim]) -> _Names:
-            return [self.resources[one].name for one, _ in claims if one in self.resources]
+            return [name for one, _ in claims if (name := self._readable_name(context, one))]
 
         rows: _BlockedRows = []
         size = 0
@@ -354,8 +406,27 @@ class Directory(Machine):
             size += 50 + sum(map(len, row[0] + row[1]))
             if size > LISTED_CHARACTERS_MAX:
                 break
-            rows.append((task.session, context.client_name(task.session), *row))
+            if row[0]:
+                rows.append((task.session, context.client_name(task.session), *row))
         return rows
+
+    def admit(self, context: EntryContext, operation: _Plain, beside: int = 0) -> None:
+        """Raise where the rules or a quota forbid a command that is to be applied now, behind so
+        many others `beside` it in its transaction.
+        """
+        policy = self._sessions.policy
+        if type(operation[1]) is FailingName:
+            operation = [operation[0], operation[1].command, *operation[2:]]
+        try:
+            if policy.is_on:
+                self.authorizer.check(context.identity, operation, True)
+            if policy.quotas:
+                self.quotas.check_command(context, operation, beside)
+        except CommandError as error:
+            context.resource = self.itself
+            if isinstance(error, PermissionDenied):
+                context.audit(DENIED, operation=operation[1], **error.data)
+            raise
 
     def is_freeing(
         self,
@@ -461,9 +532,10 @@ class Directory(Machine):
             raise LimitExceeded(
                 f"there are {len(self.resources)} resources, as many as resources_max allows"
             )
-        new = partial(
-            Resource, number or context.index, name, type_name, version, config, context.session
-        )
+        creator = _creator(context)
+        if isinstance(creator, str):
+            self.quotas.check(creator, "resources", self.quotas.created[creator] + beside)
+        new = partial(Resource, number or context.index, name, type_name, version, config, creator)
         resource = new(Machine({}))
         try:
             context.heed(resource, CONSTRUCTOR)
@@ -487,7 +559,7 @@ class Directory(Machine):
     ) -> Resource:
         """Make a resource that is known to be broken: this server need not know its type."""
         machine = BrokenMachine(fault)
-        return Resource(context.index, name, type_name, version, config, context.session, machine)
+        return Resource(context.index, name, type_name, version, config, _creator(context), machine)
 
     def add(self, resource: Resource, *, is_restored: bool = False) -> None:
         """Enter a new resource; one that `is_restored` is one of very many."""
@@ -495,6 +567,7 @@ class Directory(Machine):
         self._changes.add_resource(resource)
         self.resources[resource.id] = resource
         self._by_name[resource.name] = resource
+        self.quotas.add(resource)
         (self._names.load if is_restored else self._names.add)(resource.name)
 
     def remove(self, resource: Resource) -> None:
@@ -503,6 +576,7 @@ class Directory(Machine):
         del self.resources[resource.id]
         self.broken.pop(resource.id, None)
         del self._by_name[resource.name]
+        self.quotas.remove(resource)
         self._names.remove(resource.name)
         self._deadlines.drop(resource.id)
         for session_id in sorted(resource.sessions):
@@ -577,6 +651,23 @@ class Directory(Machine):
         """Find a resource, the directory itself among them."""
         return self.itself if resource_id == DIRECTORY else self.resources.get(resource_id)
 
+    def _readable_name(self, context: ReadContext, resource_id: int) -> str:
+        """Return the name of a resource; empty where the caller may not read it, or it is gone."""
+        found, policy = self.resources.get(resource_id), self._sessions.policy
+        return found.name if found and policy.allows(context.identity, "read", found.name) else ""
+
+    def _readable_names(self, context: ReadContext, first: str) -> Iterator[str]:
+        """Go through the names that the caller may read, and jump over the others."""
+        rights = self._sessions.policy.rights_of(context.identity)
+        start: str | None = first
+        while start is not None:
+            names, start = self._names.walk(start), None
+            for name in names:
+                if "read" not in rights.on(name):
+                    start = rights.next_border(name)
+                    break
+                yield name
+
     def _has_claim(self, context: EntryContext, session: Session, claim: Sequence[int]) -> bool:
         """Ask a resource whether the session has claimed something there by that request."""
         if len(claim) != 2:
@@ -628,6 +719,16 @@ class Directory(Machine):
         session = self._sessions.get(context.session)
         assert session is not None, f"session {context.session} commands and is gone"
         return session
+
+
+Directory.actions = {
+    name: declared_action(operation.function)
+    for name, operation in {**Directory.queries, **Directory.commands}.items()
+}
+
+
+def _creator(context: EntryContext) -> int | str:
+    return context.identity if context.identity.startswith(CLIENT) else context.session
 
 
 def deleted(resource_id: int) -> ResourceDeleted:

@@ -47,6 +47,10 @@ class ResourceTypes:
         kinds = registry.machines.items()
         self.commands = {name: _under(limits, kind.commands) for name, kind in kinds}
         self._queries = {name: _under(limits, kind.queries) for name, kind in kinds}
+        self.operating = frozenset(
+            name for _, kind in kinds for name, action in kind.actions.items() if action == "admin"
+        )
+        """The names of the commands that need the right "admin" in some type."""
         self._accepted = ("", b"")
 
     def check(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> None:
@@ -65,6 +69,17 @@ class ResourceTypes:
             where = f"{type_name} {resource_name!r}"
             raise unknown(where, self._machines[type_name], name, "command")
         return found
+
+    def action_of(self, type_name: str, name: str) -> str | None:
+        """Return the right that an operation needs; None: there is no such operation."""
+        kind = self._machines.get(type_name)
+        return None if kind is None else kind.actions.get(name)
+
+    def may_store(self, type_name: str, name: str, args: list[object]) -> bool:
+        """Whether a command may add to what its resource stores."""
+        found = self.commands.get(type_name, {}).get(name)
+        is_write = self.action_of(type_name, name) in ("write", "publish")
+        return found is not None and is_write and not found.is_freeing(args)
 
     def can_be_tried(self, type_name: str) -> bool:
         """Whether a command of this type can be done together with others, if the type is known."""

@@ -29,6 +29,7 @@ from folkmoot.core.levels import Levels
 from folkmoot.core.snapshot_data import ONE, Items, RecordKind, SnapshotSource
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
+from folkmoot.core.state.policy import Policy
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import UnknownType
@@ -142,6 +143,7 @@ class Restore:
         self.index, self.time, self._sessions.floor, self.epoch, *more = fields
         self.levels = more[0] if more else {}
         self.unix_offset = more[1] if len(more) > 1 else 0
+        self._sessions.policy = Policy.of(more[2:])
 
     def _take_resource(self, fields: list[Any]) -> None:
         if len(fields) == _BROKEN_FIELDS:
@@ -153,7 +155,7 @@ class Restore:
             self.broken.append(known.resource_id)
             return
         *identity, state, deadlines = fields
-        resource = self._revive(*identity)
+        resource = self._revive(identity)
         if resource is None:
             return
         if resource.by_entries is not (deadlines is None):
@@ -170,16 +172,9 @@ class Restore:
         for key, time in deadlines or ():
             self._deadlines.set(resource.id, key, time)
 
-    def _revive(
-        self,
-        resource_id: int,
-        name: str,
-        type_name: str,
-        version: int,
-        config: dict[str, object],
-        creator: int,
-    ) -> Resource | None:
+    def _revive(self, identity: list[Any]) -> Resource | None:
         """Enter a resource, with an empty machine yet; None, and a note, where there is none."""
+        resource_id, name, type_name, version, config, _ = identity
         types = self._directory.types
         try:
             types.check_type(type_name, version)
@@ -189,15 +184,14 @@ class Restore:
             fault = Fault.unserved(resource_id, resource_id)
             self._missing.append(Unserved(name, type_name, why, fault))
             return None
-        resource = Resource(resource_id, name, type_name, version, config, creator, machine)
+        resource = Resource.restored(identity, machine)
         self._directory.add(resource, is_restored=True)
         return resource
 
     def _revive_broken(self, identity: list[Any], fault: Fault) -> None:
         """Enter a broken resource: this server need not know its type."""
-        resource_id, name, type_name, version, config, creator = identity
         machine = BrokenMachine(fault)
-        resource = Resource(resource_id, name, type_name, version, config, creator, machine)
+        resource = Resource.restored(identity, machine)
         self._directory.add(resource, is_restored=True)
         self._directory.broken[resource.id] = resource
 
@@ -241,7 +235,8 @@ class Restore:
 
 
 def encode_core(
-    index: int, time: int, floor: int, epoch: int, levels: Levels, unix_offset: int
+    index: int, time: int, sessions: SessionTable, epoch: int, levels: Levels, unix_offset: int
 ) -> bytes:
     """Make the record of the core."""
-    return pack([CORE_VERSION, index, time, floor, epoch, levels, unix_offset])
+    fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
+    return pack([*fields, *sessions.policy.as_data()])

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
+from folkmoot.core.audit import Audited
 from folkmoot.core.state.apply_results import Applied, Ended
 from folkmoot.core.state.context import ASIDE_MAX, LOSS, EntryContext
 from folkmoot.core.state.journal import OFFERED, UNREAD, EndedSession
@@ -33,8 +34,11 @@ class SessionEnd:
         on what it holds.
         """
         context = self._context
-        is_unwanted = session.heir is not None and reason == "expired"
-        why = UNREAD if early else OFFERED if is_unwanted else reason
+        why = reason
+        if reason == "expired":
+            why = UNREAD if early else OFFERED if session.heir is not None else reason
+        details = {"session": session.id, "client": session.client_name, "why": why}
+        applied.audited.append(Audited("session ended", session.identity, details, context.index))
         context.journal.session_ended(EndedSession.of(session, context.time, why))
         self._changes.touch_session(session)
         left = self._sessions.remove(session, early=early)

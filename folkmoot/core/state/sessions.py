@@ -33,6 +33,7 @@ from folkmoot.core.errors import RemoteProtocolError, ResultExpired
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
 from folkmoot.core.state.events import PendingEvents
+from folkmoot.core.state.policy import Policy
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.session_limit import Places
 from folkmoot.core.unacknowledged_bytes import KeptTotal
@@ -89,6 +90,8 @@ class Session:
     """Where its client came from; empty where that is unknown, as within one process."""
     ended: bool = False
     early: bool = False
+    identity: str = ""
+    """Who has opened it, and alone may resume it (core/state/policy.py)."""
     result_bytes: int = 0
     choices: tuple[int, ...] = ()
     """Those that were made, and that it may still have requests of (core/choice.py)."""
@@ -202,7 +205,8 @@ class Session:
         return [
             *(self.id, self.secret_hash, self.timeout_ms, self.client_name),
             *(self.opened_at, self.last_seen, self.sequence, self.low_water, self.origin),
-            *((True, self.early) if self.ended else ()),
+            *((self.ended, self.early) if self.ended or self.identity else ()),
+            *((self.identity,) if self.identity else ()),
             *(results, self.events.snapshot(), sorted(self.opened), list(self.choices)),
             [task.as_data() for task in self.blocked.values()],
             None if self.heir is None else [self.heir[0], list(self.heir[1])],
@@ -291,6 +295,10 @@ class SessionTable:
         """
         self.blocked = BlockedTasks()
         """The tasks of all living sessions that hold something while they wait."""
+        self.policy = Policy()
+        """What each identity may do."""
+        self.by_identity: dict[str, dict[Session, None]] = {}
+        """The living sessions of each, in the order of their ids."""
         self.floor = 0
         """Log time of the last Initialize: silence counts from there at the earliest."""
         self._sessions: dict[int, Session] = {}
@@ -324,6 +332,7 @@ class SessionTable:
         self.kept.sessions += 1
         self._sessions[session.id] = session
         self._by_secret[session.secret_hash] = session
+        self.by_identity.setdefault(session.identity, {})[session] = None
         self.blocked.add_all(session)
         if session.events.lost:
             self.cut[session.id] = session
@@ -343,6 +352,9 @@ class SessionTable:
         session.events.kept = KeptTotal()
         del self._sessions[session.id]
         del self._by_secret[session.secret_hash]
+        del self.by_identity[session.identity][session]
+        if not self.by_identity[session.identity]:
+            del self.by_identity[session.identity]
         self.cut.pop(session.id, None)
         self.blocked.remove_all(session)
         session.ended = True
@@ -399,25 +411,29 @@ class SessionTable:
 # nothing else.
 
 
-def encode_open(secret_hash: bytes, timeout_ms: int, client_name: str, origin: str = "") -> Group:
+def encode_open(
+    secret_hash: bytes, timeout_ms: int, client_name: str, origin: str = "", identity: str = ""
+) -> Group:
     """Make the entry that opens a session. The secret itself never enters the log.
 
     Names are cut here: as long as a frame may be, one would make a group that no leader takes.
     """
     names = client_name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names]))
+    proved = [identity] if identity else []
+    return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names, *proved]))
 
 
-def decode_open(payload: bytes) -> tuple[bytes, int, str, str]:
-    """Return (secret hash, timeout in ms, client name, origin). Texts that are too long are cut."""
+def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str]:
+    """Return (secret hash, timeout in ms, client name, origin, identity). Names are cut."""
     fields = unpack(payload)
-    if type(fields) is list and len(fields) == 3:
-        fields.append("")  # of a log that was written before origins were
-    if type(fields) is not list or [*map(type, fields)] != [bytes, int, str, str] or fields[1] < 1:
+    if type(fields) is list and len(fields) >= 3:
+        fields += [""] * (5 - len(fields))
+    kinds = [bytes, int, str, str, str]
+    if type(fields) is not list or [*map(type, fields)] != kinds or fields[1] < 1:
         raise RemoteProtocolError(
-            "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin]"
+            "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin, identity]"
         )
-    return fields[0], fields[1], fields[2][:CLIENT_NAME_MAX], fields[3][:CLIENT_NAME_MAX]
+    return fields[0], fields[1], fields[2][:CLIENT_NAME_MAX], fields[3][:CLIENT_NAME_MAX], fields[4]
 
 
 def encode_keep_alive(items: list[list[int]]) -> Group:

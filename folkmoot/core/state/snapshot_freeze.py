@@ -72,6 +72,12 @@ class Changes:
             resource.touched = self.period
             self._note((RecordKind.RESOURCE, resource.id), resource)
 
+    def touch_record(self, resource: Resource) -> None:
+        """Note that a resource's record is about to change, though its machine may have none."""
+        touched, resource.touched = resource.touched, 0
+        self.touch_resource(resource)
+        resource.touched = max(touched, resource.touched)
+
     def break_resource(self, resource: Resource, fault: Fault) -> None:
         """Note that a resource breaks, whatever its machine is, and break it."""
         resource.touched = 0

@@ -193,6 +193,7 @@ class Together:
         reference, name = operation[0], operation[1]
         resource = self._directory.itself
         try:
+            self._directory.admit(context, operation, position)
             is_plain = type(reference) is int and len(operation) == 3
             found = plan.session.opened.get(reference) if is_plain else None
             resource = context.resource = found or self._resource_of(plan, position)

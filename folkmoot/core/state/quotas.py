@@ -1,0 +1,144 @@
+"""Quotas: what each identity uses of the replicated state, and what it is refused for that.
+
+Pure: no I/O, no clock, no randomness. Asked while entries are applied, so all servers refuse the
+same. The rate of operations is each server's own matter (core/replica/gatekeeper.py).
+
+    sessions     those that it has open
+    resources    those that it has created, while they exist
+    watches      filters of all its sessions
+    bytes        what is stored in the resources that it has created, or written to under a quota
+
+Nothing is counted along but which resources are whose. Bytes and watches are added up when they
+are needed, for identities with such a quota only, and that counts as work of the batch.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from folkmoot.core.errors import LimitExceeded
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.context import EntryContext
+    from folkmoot.core.state.resource import Resource
+    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.snapshot_freeze import Changes
+
+_PER_WORK = 4
+"""So many resources are added up in the time of one event."""
+
+
+class Quotas:
+    """Which resources count for whom.
+
+    - `created` and `_charged` follow from `Resource.creator` and `Resource.writers`.
+    """
+
+    def __init__(self, directory: Directory, sessions: SessionTable, changes: Changes) -> None:
+        self.created: Counter[str] = Counter()
+        self._charged: dict[str, set[Resource]] = {}
+        self._directory = directory
+        self._sessions = sessions
+        self._changes = changes
+        self._weighed: tuple[int, Resource] | None = None
+        """The resource that this frame has written to last, behind the bytes of all others."""
+
+    def add(self, resource: Resource) -> None:
+        """Count a resource that is new, or restored."""
+        if isinstance(resource.creator, str):
+            self.created[resource.creator] += 1
+        for identity in resource.charged_to:
+            self._charged.setdefault(identity, set()).add(resource)
+
+    def remove(self, resource: Resource) -> None:
+        """Count a resource no more."""
+        self._weighed = None
+        if isinstance(resource.creator, str):
+            self.created[resource.creator] -= 1
+        for identity in resource.charged_to:
+            self._charged[identity].remove(resource)
+            if not self._charged[identity]:
+                del self._charged[identity], self.created[identity]
+
+    def usage_of(self, identity: str) -> dict[str, int]:
+        """Return what an identity uses now."""
+        return {
+            "sessions": len(self._sessions.by_identity.get(identity, ())),
+            "resources": self.created[identity],
+            "bytes": sum(map(_stored_bytes, self._charged.get(identity, ()))),
+            "watches": sum(self._watches(identity)),
+        }
+
+    def check(self, identity: str, what: str, used: int) -> None:
+        """Raise LimitExceeded where an identity that uses so much may not have more."""
+        most = self._sessions.policy.quota_of(identity).get(what)
+        if most is not None and used >= most:
+            raise LimitExceeded(
+                f"{identity} has {used} {what}, and its quota is {most}: give some up, or have an "
+                f"administrator raise it by `folkmoot access quota {identity} --{what} N`"
+            )
+
+    def begin_frame(self) -> None:
+        """Forget what was added up: others have had their turn since."""
+        self._weighed = None
+
+    def check_command(self, context: EntryContext, operation: list[Any], beside: int) -> None:
+        """Raise LimitExceeded for a command that takes more of what is used up. `beside`: so many
+        commands before it in its transaction are not done yet.
+        """
+        identity, directory = context.identity, self._directory
+        quota = self._sessions.policy.quota_of(identity)
+        reference, name, args = operation[:3]
+        if name == "subscribe" and "watches" in quota:
+            counts = self._watches(identity)
+            context.count_work(len(counts) // _PER_WORK)
+            self.check(identity, "watches", sum(counts) + beside)
+        if "bytes" not in quota:
+            return
+        is_named = type(reference) is list
+        resource = directory.named(reference[0]) if is_named else directory.resources.get(reference)
+        if resource is None:
+            if is_named and directory.types.may_store(reference[1], name, args):
+                self._check_bytes(context, None)
+        elif resource.fault is None and directory.types.may_store(resource.type_name, name, args):
+            self._check_bytes(context, resource)
+
+    def _check_bytes(self, context: EntryContext, resource: Resource | None) -> None:
+        """Refuse a write, or let its resource count for the writer; None: it will be new."""
+        identity = context.identity
+        charged = self._charged.get(identity, ())
+        if self._weighed is None:
+            context.count_work(len(charged) // _PER_WORK)
+            used = sum(map(_stored_bytes, charged))
+        else:
+            used = self._weighed[0] + _stored_bytes(self._weighed[1])
+        self._weighed = None
+        if resource is None or resource in charged:
+            self.check(identity, "bytes", used)
+        else:
+            used += _stored_bytes(resource)
+            self.check(identity, "bytes", used)
+            self._changes.touch_record(resource)
+            resource.writers += (identity,)
+            self._charged.setdefault(identity, set()).add(resource)
+        if resource is not None:
+            self._weighed = used - _stored_bytes(resource), resource
+
+    def _watches(self, identity: str) -> list[int]:
+        """Return how many there are in each resource that a session of the identity has open."""
+        counts = []
+        for session in self._sessions.by_identity.get(identity, ()):
+            for resource in session.opened.values():
+                with suppress(Exception):  # a user's machine must not stop the server here
+                    counts.append(int(resource.machine.watches_of(session.id)))
+        return counts
+
+
+def _stored_bytes(resource: Resource) -> int:
+    try:
+        return int(resource.machine.stored_bytes)
+    except Exception:  # noqa: BLE001 - a user's machine must not stop the server here
+        return 0
