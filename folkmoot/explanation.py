@@ -227,6 +227,7 @@ def _sentence(what: str, who: str, token: int, waited_s: float, why: str, by: st
         "unclaimed": f"{who} did not ask for it in time after it had taken it over{under}",
         "asked": f"{who} was asked to give it back{under}: {_ASKED.get(why, why)}",
         "gave up": f"{who} waited for {waited_s:.1f} s and then gave up, as it wanted to",
+        "deadlock": f"{who} was refused, as it would have waited for ever: a deadlock",
         "deleted": f"{who or by} deleted it",
         "broken": f"it broke: {why}",
     }

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
 
 HANDED_OVER = "handed over"
+FAILED = "hand-over failed"
 _OFFER = re.compile(r"(\d{1,18})-([0-9a-f]{32})")
 
 
@@ -67,14 +68,14 @@ class HandOver:
         if client.leaving is not None:
             raise UsageError("hand_over() was called before, and is under way")
         await client.wait_ready(self._timeout_s)
-        client.leaving = anyio.Event()
+        client.leaving, session_id = anyio.Event(), client.session_id
         try:
             await self._end_code()
         except BaseException:
             self._stay()
             raise
         try:
-            return await self._offer()
+            return await self._offer(session_id)
         except BaseException:
             await self._give_up()
             raise
@@ -97,7 +98,7 @@ class HandOver:
         for listener in client.listeners:
             if isinstance(listener, Claims):
                 self._waiting += listener.suspend()
-        held = [one for one in client.guards if isinstance(one, Holding)]
+        held = [one for one in client.guards if isinstance(one, Holding) and not one.released]
         self._kept = [one for one in held if one.words.outlives_its_client]
         if len({one.resource for one in self._kept}) > OFFERED_MAX:
             raise UsageError(f"so many locks are held: {OFFERED_MAX} can be handed over")
@@ -105,10 +106,13 @@ class HandOver:
         for holding in running:
             holding.body_over = Waiter()
         for holding in held:
-            if holding not in self._kept:
-                holding.revoke(Ending(HANDED_OVER))
-            elif holding.task is not None:
+            if holding.words.outlives_its_client:
                 holding.keep(Ending(HANDED_OVER))
+            elif holding.task is not None:
+                holding.revoke(Ending(HANDED_OVER))
+            else:  # not released: for a job that would say that it is done
+                holding.send_withdraw()
+                holding.lose(Ending(HANDED_OVER))
         with anyio.move_on_after(self._timeout_s) as scope:
             for holding in running:
                 assert holding.body_over is not None, "it was made above"
@@ -120,16 +124,15 @@ class HandOver:
                 "lock is given back when it does, the others now"
             )
 
-    async def _offer(self) -> str:
+    async def _offer(self, session_id: int) -> str:
         """Have the cluster keep it for whoever knows a secret."""
         client, secret = self._client, secrets.token_bytes(16)
-        session_id = client.session_id
         kept = [one for one in self._kept if one.counts]
         ids = sorted({one.resource.resource_id for one in kept})
         digest = hashlib.sha256(secret).digest()
         call = client.directory.send(Directory.offer, digest, self._within_ms, ids)
         await call.wait(self._timeout_s)
-        if call.session_id != session_id or len(kept) < len(self._kept):
+        if call.session_id != session_id:
             raise SessionExpired("nothing is handed over: the session was lost, with all it held")
         return f"{session_id}-{secret.hex()}"
 
@@ -137,7 +140,7 @@ class HandOver:
         """Go on as before: nothing was offered. What was cancelled is given back."""
         leaving, self._client.leaving = self._client.leaving, None
         for holding in self._kept:
-            holding.keep_no_more()
+            holding.keep_no_more(Ending(FAILED))
         for claim in self._waiting:
             text = f"{claim.holding.title} was withdrawn, and can be asked for again"
             claim.waiter.set_exception(Unavailable(text))
@@ -146,6 +149,8 @@ class HandOver:
 
     async def _give_up(self) -> None:
         """Close the session, so that all is free: nobody has the offer."""
+        for holding in self._kept:
+            holding.ending = Ending(FAILED)
         with anyio.CancelScope(shield=True):
             await self._client.leave()
         self._end("its locks could not be handed over, and are given back")

@@ -12,17 +12,20 @@ begins when the transaction ends, up to its command, and goes on with the answer
 from __future__ import annotations
 
 import types
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Mapping
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
 
+from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import REQUIRE
 from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
 from folkmoot.primitives._guarded_grant import Grant, release_together
+from folkmoot.primitives._proxy import Proxy
+from folkmoot.primitives.topic import Consumer, Delivery
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
@@ -31,6 +34,8 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+_OWNERS = (Proxy, Grant, ResourceHandle, Delivery, Consumer)
+"""Whose methods can be a part of a transaction."""
 
 
 class Outcome(Generic[R]):
@@ -86,10 +91,6 @@ class _Later(Waiter[Any]):
         return (yield from super().wait().__await__())
 
 
-async def _require(client: Client, grant: Fence) -> None:
-    await client.directory.command(REQUIRE, fence=grant)
-
-
 @instead({"with": "async with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
 class Transaction:
     """Operations on any resources, all or none: `async with cluster.transaction() as t`.
@@ -115,22 +116,32 @@ class Transaction:
         `value` once the transaction is done. It has to be a single command, and sees what those
         before it do.
         """
-        if self._is_over:
-            raise UsageError("this transaction is over: make a new one")
-        if not callable(operation):
+        method: Any = operation.func if type(operation) is partial else operation
+        owner = getattr(method, "__self__", None)
+        # Of any other function only the first command would be a part of the transaction.
+        if not isinstance(owner, _OWNERS):
             raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
+        if getattr(owner, "_client", self._client) is not self._client:
+            raise UsageError(f"do({operation!r}): this belongs to another cluster object")
         if options.get("timeout") is not None:
             raise UsageError("do(..., timeout=): give it to all: cluster.transaction(timeout=...)")
-        outcome: Outcome[R] = Outcome(operation, args)
-        owner: Any = getattr(operation, "__self__", None)
         if isinstance(owner, Grant) and operation == owner.release:
-            operation = partial(release_together, owner)  # type: ignore[assignment]  # one command
-        self._steps.append((outcome, partial(operation, *args, **options)))
-        return outcome
+            return self._add(Outcome(method, args), partial(release_together, owner))
+        return self._add(Outcome(method, args), partial(operation, *args, **options))
 
-    def require(self, grant: Fence) -> None:
+    def require(self, grant: Fence | Mapping[str, Fence]) -> None:
         """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
-        self.do(_require, self._client, grant)._called = Transaction.require, (grant,)  # noqa: SLF001
+        for one in grant.values() if isinstance(grant, Mapping) else [grant]:
+            check = partial(self._client.directory.command, REQUIRE, fence=one or (0, 0))
+            self._add(Outcome(Transaction.require, (one,)), check)
+
+    def _add(
+        self, outcome: Outcome[R], begin: Callable[[], Coroutine[Any, Any, Any]]
+    ) -> Outcome[R]:
+        if self._is_over:
+            raise UsageError("this transaction is over: make a new one")
+        self._steps.append((outcome, begin))
+        return outcome
 
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:

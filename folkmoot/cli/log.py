@@ -47,7 +47,7 @@ FILE_COLUMNS = {
     "size": "size",
 }
 FINDING_COLUMNS = {"file": "file", "offset": "offset", "kind": "kind", "what": "what"}
-ASKING = ("ls", "inspect", "explain", "get", "keys", "items", "counter", "group")
+ASKING = ("ls", "inspect", "explain", "locks", "get", "keys", "items", "counter", "group")
 """The commands that `replay` can answer."""
 _RIGHT = {*SEGMENT_COLUMNS, *FILE_COLUMNS, "offset"} - {"segment", "file", "sealed"}
 

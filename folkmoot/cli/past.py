@@ -10,6 +10,7 @@ from folkmoot.cluster import Cluster
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.server.replay import EntryFault
+from folkmoot.core.state.policy import LOCAL
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.explanation import clock
 from folkmoot.transport.codec import pack, unpack
@@ -56,6 +57,8 @@ def state_as_of(
                 f"{error}: `folkmoot log check` tells why, and --until {error.index - 1} shows "
                 "what was before it"
             ) from error
+    if until_ms is not None and until_ms < state.journal.unix(state.time) and state.index <= 1:
+        raise UsageError(f"the log begins later than that, with {_when(state)}")
     options.notice(f"as of {_when(state)}")
     return state
 
@@ -79,7 +82,7 @@ class PastClient(Client):
     def read(self, call: ReadCall) -> None:
         """Answer a read."""
         try:
-            answer = self._past.query(0, unpack(call.head() + call.body))
+            answer = self._past.query(0, unpack(call.head() + call.body), LOCAL)
             call.value = unpack(pack(answer))
         except CommandError as error:
             call.error = error

@@ -42,6 +42,7 @@ from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.errors import (
     Deadlock,
     FolkmootError,
+    GrantLost,
     OperationTimeout,
     OutcomeUnknown,
     SessionClosed,
@@ -207,8 +208,10 @@ class Claims:
                 claim.grace_s = grace_s
                 claim.expire()
             await claim.finish()
-        except BaseException:
+        except BaseException as error:
             claim.give_up()
+            if isinstance(error, GrantLost):  # perhaps to a hand-over, as soon as it was granted
+                await holding.resource.client.decided()
             raise
 
     def begin(self, holding: Holding, timeout: Duration | None) -> OpenClaim:

@@ -299,6 +299,9 @@ class GrantQueue:
         context.note("handed over", claim.session, claim.token)
         claim.session, claim.token = heir, self.tokens.draw(context.index)
         claim.request = _FIRST_REQUEST | claim.token % _FIRST_REQUEST
+        while self.find(heir, claim.request) is not None:  # only a client that is not ours
+            claim.request = _FIRST_REQUEST | (claim.request + 1) % _FIRST_REQUEST
+            context.worked(1)
         claim.since, claim.until, claim.ttl_ms = context.time, INHERITED, 0
         self._enter(claim)
         self._hold(claim)

@@ -357,9 +357,11 @@ class Holding:
         self.is_kept = True
         self._end(ending)
 
-    def keep_no_more(self) -> None:
+    def keep_no_more(self, ending: Ending) -> None:
         """It is given back after all: now, if its body has ended."""
         was_kept, self.is_kept = self.is_kept, False
+        if was_kept:
+            self.ending = ending
         if was_kept and self.task is None and self.counts:
             self.counts = False
             self.released = self._send_release()
@@ -467,6 +469,11 @@ class Grant:
         holding = self._holding
         if holding.released is not None:
             return
+        if holding.is_kept and holding.counts:  # the program does not want it handed over
+            await holding.give_back()
+            return
+        if holding.resource.client.leaving is not None:
+            await holding.resource.client.decided()
         ending = holding.end_now()
         if holding.counts and ending is None:
             await holding.give_back()
@@ -476,6 +483,8 @@ class Grant:
 
     async def __aenter__(self) -> Self:
         holding = self._holding
+        if holding.resource.client.leaving is not None:
+            await holding.resource.client.decided()
         holding.check()
         scope = anyio.CancelScope()
         self.guard(scope)
@@ -521,11 +530,11 @@ class Grant:
             await holding.resource.client.decided()
         if holding.released is None:
             holding.ending = holding.end_now()
-        if holding.counts:
+        if holding.counts and not holding.is_kept:
             await holding.give_back()
+        if holding.ending is not None and holding.resource.client.leaving is not None:
+            await holding.resource.client.decided()
         if holding.ending is not None and (error is None or error is not holding.raised):
-            if holding.resource.client.leaving is not None:
-                await holding.resource.client.decided()
             lost = holding.raised = holding.error(holding.ending)
             if error is None or isinstance(error, Exception):
                 raise lost from error

@@ -91,10 +91,13 @@ class HeldMachine(WatchedMachine):
             claim = self._grants.adopt(context, request, part, value, ttl_ms)
             if claim is not None:
                 return claim.token
+        how: Any = {"part": part, "value": value, "ttl_ms": ttl_ms}
+        claim = self._grants.claim(context, request, timeout_ms, **how)
+        if self._grants.inherited and not (claim and claim.token):  # it is not refused any more
             self._give_up_inherited(context)
-        claim = self._grants.claim(
-            context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
-        )
+            if claim is not None:
+                return 0  # an event has said so, if it is granted by now
+            claim = self._grants.claim(context, request, timeout_ms, **how)
         if claim is None or not claim.token:
             return 0
         self.granted(context, [claim])
@@ -258,7 +261,7 @@ class HeldMachine(WatchedMachine):
     def _held(self, context: Context, token: int) -> Claim:
         """Return what the calling session holds under a token. Raises NotHeld."""
         claim = self._grants.holders.get(token)
-        if claim is None or claim.session != context.session:
+        if claim is None or claim.session != context.session or claim.until == INHERITED:
             raise NotHeld(f"session {context.session} holds nothing under token {token}")
         return claim
 

@@ -382,6 +382,10 @@ class SubscribedMachine(Machine):
         if self._subscriptions:
             context.publish(self._subscriptions.matching(), kind, payload)
 
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return how many watch: each is told once."""
+        return len(self._subscriptions.everybody()) if self._subscriptions else 0
+
     def watches_of(self, session: int) -> int:
         """Return how many filters the session has."""
         return self._subscriptions.count(session)

@@ -151,6 +151,16 @@ class MapMachine(SubscribedMachine):
         empty._subscriptions = self._subscriptions
         return True
 
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return how many watch the command's key; of several keys, what it may be at worst."""
+        if not self._subscriptions:
+            return 0
+        if name in self.of_one_key:
+            return len(self._subscriptions.matching(args[0]))
+        keys = self.keys_of(name, args)
+        count = min(len(self._values), CLEAR_KEYS_MAX) if keys is None else len(keys)
+        return min(count * super().events_of(name, args), EVENTS_MAX)
+
     def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
         """Return the keys of a command that looks at no others."""
         if name == "set_many":

@@ -150,7 +150,7 @@ class Task(Grant, Generic[V]):
 
     async def body_ended(self, error: BaseException | None) -> None:
         """Acknowledge the item, or give it back where the body has failed or was cancelled."""
-        if isinstance(error, Exception):
+        if isinstance(error, Exception) and self._holding.ending is None:
             self._has_failed(None, False, text_of(error, repr))
         elif error is not None or self._holding.ending is not None:
             self._holding.words = _UNTOUCHED

@@ -312,6 +312,7 @@ class QueueMachine(Machine):
         tokens = list(self._takers.get(session, {}).values())
         context.worked(len(requests) + len(tokens))
         for token in tokens:
+            context.note("lost", session, token)
             item = self._take_back(token)
             if self._is_spent(item):
                 self._bury(context, item, "the session of its worker has ended")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
@@ -47,7 +47,7 @@ class Transaction:
         outcome: Outcome[R] = self._async.do(counterpart, *args, **how)
         return outcome
 
-    def require(self, grant: Fence) -> None:
+    def require(self, grant: Fence | Mapping[str, Fence]) -> None:
         """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
         self._async.require(grant)
 

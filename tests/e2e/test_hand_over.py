@@ -7,7 +7,7 @@ from __future__ import annotations
 import hashlib
 import threading
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from typing import Any
 
 import anyio
@@ -219,7 +219,7 @@ async def test_code_that_does_not_end_keeps_its_lock_and_all_goes_on() -> None:
             with pytest.raises(folkmoot.OperationTimeout, match="'nightly' has not ended in time"):
                 await leave(old, timeout=0.05)
         async with rival.lock("other").hold(timeout=5):  # what has ended is given back
-            assert story == ["its code has ended", "handed over"]
+            assert story == ["its code has ended", "hand-over failed"]
         with pytest.raises(folkmoot.LockTimeout):
             await rival.lock("nightly").acquire(timeout=0.05)
         may_end.set()
@@ -254,18 +254,22 @@ async def test_wrong_calls() -> None:
                 await leave(cluster)
 
 
-def test_threads() -> None:
+@pytest.mark.parametrize("outer", ["nothing", "lock", "job"])
+def test_threads(outer: str) -> None:
     held = threading.Event()
     causes: list[str] = []
 
     with folkmoot.sync.open("memory://") as cluster:
+        jobs = cluster.queue("jobs")
+        jobs.put(1)
+        around: Any = {"nothing": nullcontext, "lock": cluster.lock("outer").hold, "job": jobs.take}
 
         def work() -> None:
             try:
-                with cluster.lock("nightly") as grant:
+                with around[outer](), cluster.lock("nightly") as grant:
                     held.set()
                     grant.lost.wait(10)
-            except folkmoot.LockLost as error:
+            except folkmoot.GrantLost as error:
                 causes.append(error.cause)
 
         thread = threading.Thread(target=work)

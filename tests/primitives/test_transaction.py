@@ -95,6 +95,7 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
             (folkmoot.UsageError, "nothing to await", [(sold.add, 1), (stock.watch,)]),
             (folkmoot.UsageError, "a read", [(sold.add, 1), (stock.get, "a")]),
             (folkmoot.UsageError, "give the method itself", [(3,)]),
+            (folkmoot.UsageError, "give the method itself", [(work, None, [])]),
             (folkmoot.UsageError, "whole number", [(sold.add, "x")]),
         ]
         for kind, text, operations in wrong:

@@ -57,6 +57,7 @@ from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.usage_hints import warn
 from folkmoot.core.wakeup import Waiter, Wakeup, soon_caller
+from folkmoot.transport.backend import caller
 from folkmoot.transport.link import Transport
 
 __all__ = [
@@ -330,8 +331,10 @@ class Client:
             self._guards[guard] = None
 
     async def decided(self) -> None:
-        """Wait until it is decided whether it hands over what it holds."""
-        if self.leaving is not None:
+        """Wait until it is decided whether it hands over what it holds. Not under a grant: the
+        decision waits for that code.
+        """
+        if self.leaving is not None and not self.guarding.get(caller()):
             await self.leaving.wait()
 
     async def stay(self) -> None:

@@ -85,7 +85,9 @@ class CommandRunner:
         self._directory = directory
         self._changes = changes
         self._limits = limits
-        self._together = Together(self._context, directory, changes, self._reach, self._fail)
+        self._together = Together(
+            self._context, directory, changes, self._reach, self._fail, self._miss
+        )
 
     def apply(self, group: Group, index: int) -> None:
         """Apply a group whose first entry is `index`."""

@@ -90,7 +90,9 @@ class ReadContext:
     def client_name(self, session: int) -> str:
         """Return the name of the session's client; empty for a session that is gone."""
         found = self._sessions.get(session)
-        return "" if found is None else found.client_name
+        if found is None:
+            return ""
+        return found.client_name + (" (has left it to the next process)" if found.heir else "")
 
     def lives(self, session: int, request: int = 0) -> bool:
         """Whether a session has not ended, and wants the request (see `Context.lives`)."""

@@ -379,6 +379,10 @@ class Machine:
         """Return how many filters a session has subscribed with, for quotas."""
         return 0
 
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return about how many events a command may be for watchers: a transaction has a bound."""
+        return 0
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy into an empty machine as much of the state as these commands, (name, arguments)
         each, depend on. False: it cannot be done, and a transaction may have one of them only.

@@ -225,7 +225,6 @@ class Directory(PolicyCommands):
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
         session.timeout_ms = max(session.timeout_ms, min(within_ms, OFFERED_MAX_MS))
-        session.client_name += " (has left it to the next process)"
 
     @command
     @frees
@@ -252,15 +251,17 @@ class Directory(PolicyCommands):
             raise LimitExceeded(f"session {session.id} has too many resources open to take over")
         self._changes.touch_session(session)
         until = context.time + min(within_ms, OFFERED_MAX_MS)
+        names, told_max = _Names(), context.told + TOLD_MAX
         for resource in found:
-            if context.told > TOLD_MAX:
+            if context.told > told_max:
                 break  # the rest ends with the old session
+            names.append(resource.name)
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_aside(resource, "hand_over", old.id, session.id, until)
         context.replaced.append(old)
         context.unsettled = True
-        return [resource.name for resource in found]
+        return names
 
     @command
     @frees  # it may end a wait
@@ -293,6 +294,9 @@ class Directory(PolicyCommands):
         )
         if links:
             tasks.remove(session, number)
+            context.resource = self.resources[links[0][0]]
+            context.note("deadlock", session.id)
+            context.resource = self.itself
             raise deadlock(task, links, partial(self._readable_name, context), context.client_name)
 
     @command

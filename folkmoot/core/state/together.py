@@ -31,6 +31,7 @@ from folkmoot.core.client_frames import DIRECTORY, REQUIRE
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
+    LimitExceeded,
     NotDone,
     ResourceBroken,
     ResourceTypeError,
@@ -41,6 +42,7 @@ from folkmoot.core.state.fencing import check_fence
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import REFUSALS, deleted
+from folkmoot.core.state.resource_types import UnknownType
 
 if TYPE_CHECKING:
     from folkmoot.core.state.context import EntryContext
@@ -50,6 +52,9 @@ if TYPE_CHECKING:
 
 BESIDE = "was done together with"
 """How the fault begins of a resource that only shared the entries of one that failed."""
+EVENTS_MAX = 100_000
+"""What all of them may tell watchers: they cannot be cut short as a frame can.
+"""
 PART = 100
 """As how many events it counts that a command is tried: some look at a thousand keys for that."""
 
@@ -121,6 +126,16 @@ class _Plan:
     """Those that will be new."""
     opened: set[str] = attrs.field(factory=set)
     """Those that the session will have open, and has not yet."""
+    events: int = 0
+
+    def count_events(self, count: int) -> None:
+        """Note what a command may tell watchers. Raises LimitExceeded where all tell too much."""
+        self.events += count
+        if self.events > EVENTS_MAX:
+            raise LimitExceeded(
+                f"this transaction may be more than {EVENTS_MAX} events for those who watch: "
+                "do less at once"
+            )
 
 
 class Together:
@@ -133,13 +148,17 @@ class Together:
         changes: Changes,
         apply: Callable[[Session, list[Any]], tuple[object, int]],
         fail: Callable[[list[Any], BaseException], CommandError],
+        miss: Callable[[UnknownType, list[Any]], Exception],
     ) -> None:
-        """`apply` does one command, and `fail` breaks the resource of one whose machine failed."""
+        """`apply` does one command, `fail` breaks the resource of one whose machine failed, and
+        `miss` says that this server stops at a type that it does not know.
+        """
         self._context = context
         self._directory = directory
         self._changes = changes
         self._apply = apply
         self._fail = fail
+        self._miss = miss
         self._trial = _TrialContext(context)
 
     def do(self, session: Session, operations: Sequence[list[Any]]) -> Answers:
@@ -201,6 +220,8 @@ class Together:
                 if any(type(one[1]) is FailingName for one in plan.operations):
                     return None  # all were accepted, and one failed when it was done
                 context.heed(resource, _call(name, position))
+            if len(resource.sessions) > 1:
+                plan.count_events(resource.machine.events_of(name, operation[2]))
             if resource.name in plan.tried and reference != DIRECTORY:
                 if self._do_on_draft(plan, resource, position):
                     return None
@@ -211,6 +232,9 @@ class Together:
         except _Accepted:
             return None
         except CommandError as error:
+            if isinstance(error, UnknownType) and resource.id == DIRECTORY:
+                context.index += 1 + position
+                raise self._miss(error, operation) from error
             refusal = resource.refusal(error)
             try:
                 carry_error(refusal)

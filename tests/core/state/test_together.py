@@ -11,7 +11,7 @@ from folkmoot.core.errors import ConditionFailed
 from folkmoot.core.replica.storage_full import sift_late
 from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.machine import Context, Machine, Registry, command, frees
-from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -388,3 +388,20 @@ def test_limits_count_what_is_new(limit: int) -> None:
     answers = together(client, [a, "change", [1]], [b, "change", [1]], *new)
     assert answers[0] == (None if limit == 4 else 3)
     assert together(client, [a, "change", [1]], [b, "change", [1]], new[0])[0] is None
+
+
+def test_a_server_that_lacks_a_type_stops_rather_than_refuse() -> None:
+    log = Log(SMALL, REGISTRY)
+    together(log.client(), [["new", "stock", 1, {}], "change", [1]])
+    with pytest.raises(MachineMissing):
+        log.replay(Registry.of([Scratch]))
+
+
+def test_what_all_tell_watchers_is_bounded() -> None:
+    """Reproduces a transaction of 60 KB that took every server nine seconds."""
+    log, name = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)), ["m", "map", 1, {}]
+    for _ in range(50):
+        log.client().do(name, "subscribe", "prefix", "")
+    many = [name, "set_many", [dict.fromkeys(map(str, range(100)), b"")]]
+    assert "limit_exceeded" in codes(together(log.client(), *[many] * 30))
+    assert together(log.client(), many, many)[0] is None

@@ -1,0 +1,92 @@
+"""A hand-over at any moment of a busy program, and heirs that send anything."""
+
+import hashlib
+from typing import Any
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state.machine import Registry
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.testing import Simulation, simulate
+from tests.core.scratch import Client, Log
+
+JOBS = 20
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_at_any_moment_nothing_is_lost_and_nothing_raised_early(seed: int) -> None:
+    """Reproduces jobs that were acknowledged undone, and offers that failed beside a release."""
+    done: set[int] = set()
+
+    async def work(cluster: folkmoot.Cluster) -> None:
+        while True:
+            async with cluster.queue("jobs").take() as job, cluster.lock("inner"):
+                done.add(job.value[0])
+
+    async def spin(cluster: folkmoot.Cluster, *names: str) -> None:
+        while True:
+            async with cluster.locks(*names) if names else cluster.lock("busy"):
+                await anyio.lowlevel.checkpoint()
+
+    async def program() -> None:
+        async with folkmoot.open() as old, folkmoot.open() as new:
+            for number in range(JOBS):
+                await old.queue("jobs").put([number, "x" * 3000])
+            bare, job = await old.lock("bare").acquire(), await old.queue("jobs").obtain()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(work, old)
+                tasks.start_soon(spin, old)
+                tasks.start_soon(spin, old, "a", "b")
+                await anyio.sleep(seed * 0.0007)
+                async with old.hand_over() as offer:
+                    assert not (bare.held or job.held)
+                    await anyio.sleep(0.1)
+                    tasks.cancel_scope.cancel()
+            assert "bare" in await new.take_over(offer)
+            left = {one.value[0] for one in await new.queue("jobs").next(JOBS)}
+            assert left | done == set(range(JOBS))
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(program)
+
+    simulate(main, seed=seed)
+
+
+def offered() -> tuple[Log, Client, int, list[Any]]:
+    """A log, the heir, a semaphore of which 3 of 5 are offered, and the command that takes them."""
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    old, new = log.client("old"), log.client("new")
+    room = old.open("room", "semaphore", permits=5)
+    old.do(room, "acquire", 1, None, 3)
+    for _ in range(2):
+        old.do(0, "offer", hashlib.sha256(b"secret").digest(), 1000, [room])
+    assert log.query(room, "describe")["holders"][0].count("old (has left it to the next process)")
+    return log, new, room, [0, "take_over", [old.id, b"secret", 100]]
+
+
+def test_what_others_do_in_the_batch_costs_the_heir_nothing() -> None:
+    log, new, room, take = offered()
+    busy, write = log.client(), [["m", "map", 1, {}], "set", ["k", b""]]
+    log.batch(busy.group(*[[0, "together", [3]], write, write, write] * 170), new.group(take))
+    log.tick()
+    assert log.query(room, "describe")["held"] == 3
+
+
+def test_nothing_that_the_heir_says_breaks_what_it_has_not_asked_for() -> None:
+    log, new, room, take = offered()
+    token = log.mux.index + 2
+    request = 1 << 31 | token
+    new.do(room, "acquire", request, None, 1)
+    new.send(take)
+    assert log.mux.directory.resources[room].machine.holds_grant(token)
+    assert new.do(room, "keep", token, 1)[0] == "not_held"
+    assert new.do(room, "acquire", request, None, 5)[0] == "bad_command"
+    log.restart()
+    log.tick(200)
+    log.client().open("room", "semaphore", permits=5)
+    new.close()
+    assert not log.faults
+    assert log.query(room, "describe")["held"] == 0
