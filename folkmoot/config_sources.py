@@ -28,6 +28,8 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable, parse_address
 
 DEFAULT = "default"
+HIDDEN = "(hidden)"
+"""Shown in place of a secret."""
 ROOTS: tuple[tuple[str, type], ...] = (("", NodeConfig), ("client", ClientConfig))
 """Which class stands at which table of the file: a node's own settings at the top, a client's under
 [client]."""
@@ -62,12 +64,17 @@ class Setting:
         """The value where none is given."""
         return self.field.default
 
+    @property
+    def is_secret(self) -> bool:
+        """Whether its value is never shown."""
+        return not self.field.repr
+
 
 @attrs.frozen
 class Given:
     """A value and the place that it came from, in words for the user."""
 
-    value: Any
+    value: Any = attrs.field(repr=False)  # it may be a secret
     origin: str
 
 
@@ -158,6 +165,8 @@ def from_assignments(assignments: typing.Iterable[str], flag: str) -> dict[str, 
     found = {}
     for assignment in assignments:
         path, equals, text = assignment.partition("=")
+        # A token has a colon, and may stand behind a mistyped name.
+        assignment = re.sub(r":.+", f":{HIDDEN}", assignment)
         if not equals:
             raise ConfigError(f"{flag} {assignment}: write {flag} NAME=VALUE")
         if path not in SETTINGS:
@@ -270,7 +279,8 @@ def _checked(setting: Setting, value: Any, origin: str) -> object:
         return value if isinstance(value, tuple) else _members(value, origin)
     fits = type(value) is kind or (kind is float and type(value) is int)
     if not fits and not (value is None and _optional(setting.kind)):
-        raise ConfigError(f"{setting.path} is {value!r}: {_NEEDED[kind]} is needed (from {origin})")
+        shown = HIDDEN if setting.is_secret else repr(value)
+        raise ConfigError(f"{setting.path} is {shown}: {_NEEDED[kind]} is needed (from {origin})")
     if setting.field.validator is not None:
         try:
             setting.field.validator(object.__new__(setting.owner), setting.field, value)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.cluster import Cluster
-from folkmoot.core.config import ClientConfig, TlsConfig
+from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained
@@ -31,6 +31,7 @@ def open(
     config: ClientConfig | None = None,
     name: str = "",
     tls: str | os.PathLike[str] = "",
+    token: str = "",
 ) -> Cluster:
     """Describe a cluster; nothing happens before it is entered with `async with`.
 
@@ -47,9 +48,11 @@ def open(
         name: shown to others as the holder, waiter or candidate; by default host, program, process.
         tls: the folder with this client's certificate, of `folkmoot certs issue client NAME`; by
             default what the environment's FOLKMOOT_TLS_DIRECTORY says. `folkmoots://` needs one.
+        token: CLUSTER:SECRET, presented instead of a certificate; the folder of `tls` then needs
+            only ca.crt. By default what the environment's FOLKMOOT_TLS_TOKEN says.
 
     Raises UsageError for a url that is none of these, ConfigError for a variable of the environment
-    that is wrong.
+    that is wrong, and for a token that is malformed or has no `tls`.
     """
     if not isinstance(config, ClientConfig | None):
         raise UsageError(f"config={config!r:.80}: write config=folkmoot.ClientConfig(...)")
@@ -68,7 +71,10 @@ def open(
     if name:
         config = attrs.evolve(config, name=name)
     if tls:
-        config = attrs.evolve(config, tls=TlsConfig(directory=os.fspath(tls)))
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, directory=os.fspath(tls)))
+    if token:
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
+    config.tls.check_token()
     check_secure(url, config)
     return Cluster(*place_of(url, said), machines=classes, config=config)
 

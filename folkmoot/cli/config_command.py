@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from folkmoot.cli.options import CliGroup, Options
-from folkmoot.config_sources import DEFAULT, SETTINGS, Given, Loaded, from_assignments
+from folkmoot.config_sources import DEFAULT, HIDDEN, SETTINGS, Given, Loaded, from_assignments
 
 
 @click.group(cls=CliGroup)
@@ -29,7 +29,10 @@ def show(options: Options, origin: bool, assignments: tuple[str, ...]) -> None:
     if options.json:
         options.out.show(
             {
-                path: {"value": _plain(item), "origin": item.origin}
+                path: {
+                    "value": HIDDEN if _is_hidden(path, item) else _plain(item),
+                    "origin": item.origin,
+                }
                 for path, item in loaded.given.items()
             }
         )
@@ -67,11 +70,17 @@ def as_toml(loaded: Loaded, *, origin: bool) -> str:
         remark = f"  # {item.origin}" if origin else ""
         if path == "members":
             tables += _members(item, remark)
+        elif _is_hidden(path, item):
+            lines.append(f"# {name} is set {HIDDEN}{remark}")
         elif item.value is None:
             lines.append(f"# {name} is not set{remark}")
         else:
             lines.append(f"{name} = {_literal(item.value)}{remark}")
     return "\n".join(lines + tables)
+
+
+def _is_hidden(path: str, item: Given) -> bool:
+    return SETTINGS[path].is_secret and bool(item.value)
 
 
 def _members(item: Given, remark: str) -> list[str]:

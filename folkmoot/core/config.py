@@ -51,6 +51,14 @@ def _text(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
         )
 
 
+def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
+    if not isinstance(value, str) or (value and not all(value.partition(":"))):
+        raise ConfigError(
+            f"{type(instance).__name__}.{attribute.name} is not of the form CLUSTER:SECRET: give "
+            "the whole token, as it was issued"
+        )
+
+
 def _number(default: object, low: float, high: float) -> Any:
     return attrs.field(default=default, validator=_Bounds(low, high))
 
@@ -304,6 +312,21 @@ class TlsConfig:
     """The folder with ca.crt, tls.crt and tls.key, as `folkmoot certs issue` makes it. Empty: plain
     text, and whoever reaches the ports may do everything.
     """
+    token: str = attrs.field(default="", validator=_token, repr=False)
+    """CLUSTER:SECRET, which a client presents instead of a certificate; its folder then needs only
+    ca.crt. It is never shown, and servers ignore it.
+    """
+
+    def check_token(self) -> None:
+        """Raise ConfigError for a token that would travel in plain text.
+
+        Not checked when this is made: the folder may still come from another source.
+        """
+        if self.token and not self.directory:
+            raise ConfigError(
+                "tls.token is set and tls.directory is not: a token is sent over TLS only. Name "
+                "the folder with the cluster's ca.crt, by tls=DIR or FOLKMOOT_TLS_DIRECTORY"
+            )
 
 
 @instead({})

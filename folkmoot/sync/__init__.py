@@ -56,13 +56,16 @@ def open(
     config: ClientConfig | None = None,
     name: str = "",
     tls: str | os.PathLike[str] = "",
+    token: str = "",
 ) -> Cluster:
     """Describe a cluster, as `folkmoot.open` does, for all threads of this process.
 
     It starts with its first use, and is closed by `with`, by `close()`, or when the program ends.
     So it may stand in a module: workers that are forked later have sessions of their own.
     """
-    return Cluster(_opening.open(url, machines=machines, config=config, name=name, tls=tls))
+    return Cluster(
+        _opening.open(url, machines=machines, config=config, name=name, tls=tls, token=token)
+    )
 
 
 if not TYPE_CHECKING:  # for them it takes what is written above

@@ -6,6 +6,9 @@ is exactly one URI among its alternative names, and nothing else counts, no comm
     folkmoot://CLUSTER/node/NAME       a server
     folkmoot://CLUSTER/client/NAME     a client
 
+A client with a token has only the authority's certificate. It checks the server like any other, and
+is ANONYMOUS to this layer: only a listener that asks for it lets it in.
+
 The files are read again when they have changed, so certificates are renewed while all goes on.
 Where the new ones are no good the old ones stay, and the log says so.
 """
@@ -68,26 +71,39 @@ class _Loaded:
     subject: str
     server: ssl.SSLContext
     client: ssl.SSLContext
+    anonymous: ssl.SSLContext
+    """Like `server`, but the other side need not present a certificate."""
 
 
 class Credentials:
     """The certificates of one process."""
 
-    def __init__(self, directory: str | os.PathLike[str]) -> None:
-        """Read them. Raises ConfigError where they are missing, or do not fit together."""
+    def __init__(self, directory: str | os.PathLike[str], *, anonymous_in: str = "") -> None:
+        """Read them. Raises ConfigError where they are missing, or do not fit together.
+
+        `anonymous_in` is the cluster of a client that presents no certificate.
+        """
+        self._anonymous_in = anonymous_in
         self._directory = Path(directory)
         self._loaded = self._read()
         self._refused = self._loaded.seen
         """What was seen of files that were no good."""
 
     @property
+    def cluster(self) -> str:
+        """The cluster's name, as certificates and tokens have it."""
+        return self._loaded.cluster
+
+    @property
     def subject(self) -> str:
-        """Who this process is: "node/1"."""
+        """Who this process is: "node/1"; empty without a certificate."""
         return self._loaded.subject
 
-    def context(self, *, accepts: bool) -> ssl.SSLContext:
+    def context(self, *, accepts: bool, anonymous: bool = False) -> ssl.SSLContext:
         """Return the context for a connection that this process accepts, or makes."""
         self._look()
+        if accepts and anonymous:
+            return self._loaded.anonymous
         return self._loaded.server if accepts else self._loaded.client
 
     def identify(self, connection: ssl.SSLObject | None, *, accepts: bool) -> str:
@@ -96,6 +112,8 @@ class Credentials:
         there it asked for a server.
         """
         certificate = None if connection is None else connection.getpeercert()
+        if accepts and connection is not None and certificate is None:
+            return ""  # where one is required, the handshake has failed
         cluster, subject = subject_of(_uris(certificate))
         if cluster != self._loaded.cluster:
             raise RemoteProtocolError(
@@ -132,7 +150,11 @@ class Credentials:
         seen = self._seen()
         try:
             server, client = self._new_context(accepts=True), self._new_context(accepts=False)
-            cluster, subject = subject_of(_uris(_own_certificate(server, self._files)))
+            anonymous = self._new_context(accepts=True)
+            anonymous.verify_mode = ssl.CERT_OPTIONAL  # one that is presented must be good
+            cluster, subject = self._anonymous_in, ""
+            if not self._anonymous_in:
+                cluster, subject = subject_of(_uris(_own_certificate(server, self._files)))
         except FileNotFoundError:
             missing = next(
                 name
@@ -147,7 +169,7 @@ class Credentials:
             raise ConfigError(
                 f"the certificates in {self._directory} cannot be used: {_why(error)}"
             ) from error
-        return _Loaded(seen, cluster, subject, server, client)
+        return _Loaded(seen, cluster, subject, server, client, anonymous)
 
     @property
     def _files(self) -> tuple[Path, Path]:
@@ -160,7 +182,8 @@ class Credentials:
         context.check_hostname = False  # the URI says who it is
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(self._directory / AUTHORITY)
-        context.load_cert_chain(*self._files)
+        if not self._anonymous_in:
+            context.load_cert_chain(*self._files)
         return context
 
 
@@ -202,7 +225,9 @@ def credentials_in(config: TlsConfig, *, of_server: bool = False) -> Credentials
     """Read what a configuration names; None: plain text. Raises ConfigError, also where a server
     has a client's certificate.
     """
-    found = Credentials(config.directory) if config.directory else None
+    config.check_token()
+    cluster = "" if of_server else config.token.partition(":")[0]
+    found = Credentials(config.directory, anonymous_in=cluster) if config.directory else None
     if of_server and found is not None and not found.subject.startswith(NODE):
         raise ConfigError(
             f"tls.directory is {config.directory}, with the certificate of {found.subject}: a "

@@ -48,7 +48,8 @@ class Link(Protocol):
     remote: str
     """The other side's address, printable."""
     identity: str | None
-    """Who the other side has proved to be; None on links that prove nothing."""
+    """Who the other side has proved to be; "" for TLS without a certificate, None in plain text.
+    """
     closed: bool
     """Closed here, by the other side, or by an error. True before `on_closed` is called."""
     writes: int
@@ -147,8 +148,10 @@ class Transport(Protocol):
         ConfigError for what is no address; UsageError outside of the transport's block.
         """
 
-    async def listen(self, address: str, on_link: OnLink, *, frame_bytes_max: int) -> Listener:
-        """Accept links at `address`.
+    async def listen(
+        self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
+    ) -> Listener:
+        """Accept links at `address`; with `anonymous` also those of TLS without a certificate.
 
         Raises ConfigError, naming address and cause, when it cannot be listened on.
         """

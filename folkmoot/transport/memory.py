@@ -201,7 +201,9 @@ class MemoryTransport(Host):
         listener.owner.accept(peer, listener.on_link, listener.address)
         return link
 
-    async def listen(self, address: str, on_link: OnLink, *, frame_bytes_max: int) -> Listener:
+    async def listen(
+        self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
+    ) -> Listener:
         """Accept links at `address` (see Transport.listen)."""
         self._open()
         host, port = parse_address(address)

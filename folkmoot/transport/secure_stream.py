@@ -23,7 +23,7 @@ class SecureStream(TLSStream):
 
 
 async def secure(
-    stream: SocketStream, credentials: Credentials | None, *, accepts: bool
+    stream: SocketStream, credentials: Credentials | None, *, accepts: bool, anonymous: bool = False
 ) -> tuple[ByteStream, str | None]:
     """Shake hands; return what to go on with, and who is there. Without credentials: plain text.
 
@@ -35,7 +35,7 @@ async def secure(
         secured = await SecureStream.wrap(
             stream,
             server_side=accepts,
-            ssl_context=credentials.context(accepts=accepts),
+            ssl_context=credentials.context(accepts=accepts, anonymous=anonymous),
             standard_compatible=False,
         )
         found = cast("ssl.SSLObject", secured.extra_attributes[TLSAttribute.ssl_object]())

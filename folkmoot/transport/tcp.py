@@ -129,7 +129,9 @@ class TcpTransport(BaseTransport):
         except (*_UNREACHABLE, RemoteProtocolError) as error:
             raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error
 
-    async def listen(self, address: str, on_link: OnLink, *, frame_bytes_max: int) -> Listener:
+    async def listen(
+        self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
+    ) -> Listener:
         """Accept links at `address` (see Transport.listen). A name means its first address."""
         tasks = self._open()
         host, port = parse_address(address)
@@ -146,6 +148,7 @@ class TcpTransport(BaseTransport):
         assert isinstance(accepting, SocketListener), f"{accepting!r} is not a listening socket"
         kind = _StreamListener if self._uses_streams() else _ProtocolListener
         listener = kind(self, accepting, on_link, frame_bytes_max)
+        listener.anonymous = anonymous
         self.add_listener(listener)
         tasks.start_soon(listener.run)
         return listener
@@ -234,6 +237,9 @@ class TcpTransport(BaseTransport):
 
 class _TcpListener(abc.ABC):
     """One listening socket and its accept loop."""
+
+    anonymous = False
+    """Whether it accepts TLS without a certificate."""
 
     def __init__(
         self, owner: TcpTransport, listener: SocketListener, on_link: OnLink, frame_bytes_max: int
@@ -328,7 +334,7 @@ class _ProtocolListener(_TcpListener):
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: link,
                 sock,
-                ssl=credentials.context(accepts=True),
+                ssl=credentials.context(accepts=True, anonymous=self.anonymous),
             )
         except BaseException:
             sock.close()
@@ -400,7 +406,9 @@ class _StreamListener(_TcpListener):
 
     async def _secure(self, stream: SocketStream, remote: str) -> None:
         """Shake hands with a connection, and hand it out."""
-        secured, identity = await secure(stream, self._owner.credentials, accepts=True)
+        secured, identity = await secure(
+            stream, self._owner.credentials, accepts=True, anonymous=self.anonymous
+        )
         self._hand_out(secured, remote, identity)
 
     def _hand_out(self, stream: ByteStream, remote: str, identity: str | None) -> None:

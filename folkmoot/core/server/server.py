@@ -322,6 +322,7 @@ class Server:
             config.client_listen or own.client_address,
             self.incoming.accept_client,
             frame_bytes_max=limits.hello_bytes_max,
+            anonymous=True,  # a client may have a token instead
         )
         self.client_address = clients.address
         self._limit_connections()
