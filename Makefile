@@ -54,7 +54,8 @@ sim: $(STAMP) ## simulate a cluster: SEED=n replays one run, SEEDS=m runs many, 
 		$(if $(WITH),--with $(WITH))
 
 fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEED=n replays one
-	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS))
+	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(if $(WITH),--with $(WITH))
 
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.resource import ResourceHandle, ResourceListener
     from folkmoot.core.client.stats import ClientStats
     from folkmoot.core.config import (
+        AuditConfig,
         ClientConfig,
         LimitsConfig,
         Member,
@@ -125,6 +126,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DELETE",
+    "AuditConfig",
     "BadCommand",
     "Barrier",
     "BarrierBroken",
@@ -258,6 +260,7 @@ __all__ = [
 
 _HOMES = {
     "DELETE": "folkmoot.primitives.map",
+    "AuditConfig": "folkmoot.core.config",
     "BadCommand": "folkmoot.core.errors",
     "Barrier": "folkmoot.primitives.barrier",
     "BarrierBroken": "folkmoot.core.errors",

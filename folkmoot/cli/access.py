@@ -244,7 +244,7 @@ def try_out(options: Options, who: str, what: str, action: str) -> int:
 @click.option("--watches", metavar="N", callback=_amount, help="At a time.")
 @click.option("--rate", metavar="N", callback=_amount, help="Operations a second, on each server.")
 @click.pass_obj
-def quota(options: Options, who: str, **amounts: int | None) -> int:
+def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     """Set limits for each client that WHO stands for, and show them beside what is used.
 
     N is like 500, 10k or 64MB; `none` takes a limit away. Quotas hold while the rules are off, too.

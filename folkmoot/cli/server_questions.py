@@ -15,7 +15,7 @@ from anyio.abc import ByteStream
 
 from folkmoot.cli.options import Options
 from folkmoot.config_sources import client_from_environment
-from folkmoot.core.client_frames import DIRECTORY, PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.client_frames import DIRECTORY, FrameType, decode, encode, hello_frame
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.errors import ConnectionLost, RemoteProtocolError, from_wire
 from folkmoot.transport.address import cause_of, parse_address
@@ -69,7 +69,7 @@ class Conversation:
 
     async def greet(self) -> None:
         """Say who we are; nothing is answered that need be waited for."""
-        await self._send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, _NAME))
+        await self._send(hello_frame(b"", _NAME, _tls().token))
 
     async def _send(self, data: bytes) -> None:
         try:
@@ -108,12 +108,12 @@ class Conversation:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s")
 
 
-def _credentials() -> Credentials | None:
-    """Return those of the command that runs, or of the program that asks."""
+def _tls() -> TlsConfig:
+    """Return the settings of the command that runs, or of the program that asks."""
     context = click.get_current_context(silent=True)
     options = None if context is None else context.find_object(Options)
     client = client_from_environment(os.environ) if options is None else options.load().client
-    return _read_once(client.tls)
+    return client.tls
 
 
 @cache
@@ -128,7 +128,7 @@ async def conversation(address: str, *, timeout_s: float) -> AsyncIterator[Conve
     try:
         with anyio.fail_after(timeout_s):
             plain = await anyio.connect_tcp(host, port)
-            stream, _ = await secure(plain, _credentials(), accepts=False)
+            stream, _ = await secure(plain, _read_once(_tls()), accepts=False)
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
     except (OSError, RemoteProtocolError, anyio.BrokenResourceError) as error:

@@ -113,8 +113,8 @@ BODIES: dict[int, tuple[tuple[type, ...], ...]] = {
 """The body of each frame that is a msgpack array: the types of its fields, in this order:
 
 HELLO           protocol version, role ("client" or "peer"), cluster id (empty: any), node id (0: a
-                client), the client's name (of a member what it says of itself: see
-                core/replica/greeting.py)
+                client), the client's name, or {name, token} (of a member what it says of itself:
+                see core/replica/greeting.py)
 WELCOME         protocol version, cluster id, node id, leader's node id (0: none known), leader's
                 client address, the server's limits by name, and "members", the client addresses of
                 the others (to a member: "types", the resource types that the server knows, with
@@ -163,6 +163,12 @@ _SMALL = frozenset(
 def encode(frame_type: FrameType, *fields: object) -> bytes:
     """One frame with a msgpack array as its body."""
     return encode_frame(frame_type, pack(fields))
+
+
+def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:
+    """The first frame of a client; `token` is empty where it has none."""
+    told = {"name": name, "token": token} if token else name
+    return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, told)
 
 
 def decode(frame_type: int, body: bytes, parts_max: int | None = None) -> list[Any]:

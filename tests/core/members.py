@@ -424,10 +424,10 @@ class Members:
 
     # -- a client --------------------------------------------------------------------------------
 
-    def open(self) -> None:
+    def open(self, identity: str = "") -> None:
         """Open a session, whose commands are proposed by the leader at once."""
         secret = b"secret %d" % self.elect().replica.raft.last_index
-        self.propose(encode_open(secret, 10**9, "client"))
+        self.propose(encode_open(secret, 10**9, "client", identity=identity))
         self.session, self.sequence = self.leader.replica.raft.last_index, 0
         assert self.leader.replica.multiplexer.sessions.get(self.session) is not None
 

@@ -254,10 +254,10 @@ class Log:
             mux.apply(decode_batch(data))
         return mux
 
-    def client(self, name: str = "", timeout_ms: int = 1000) -> "Client":
+    def client(self, name: str = "", timeout_ms: int = 1000, identity: str = "") -> "Client":
         """Open a session."""
         secret = b"secret-%d" % (self.mux.index + 1)
-        (opened,) = self.batch(encode_open(secret, timeout_ms, name)).opened
+        (opened,) = self.batch(encode_open(secret, timeout_ms, name, identity=identity)).opened
         assert opened.refused is None, opened.refused
         return Client(self, opened.session_id)
 

@@ -10,6 +10,7 @@ import traceback
 
 from tests.fuzz.clients import told
 from tests.fuzz.conversation import Conversation, Found, Report, shrink
+from tests.fuzz.intruders import Intrusion
 
 SHOWN_MAX = 300
 """Characters of a frame that are printed."""
@@ -21,14 +22,16 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--seconds", type=float, default=60, help="go on for so long (default: 60)")
     parser.add_argument("--seed", type=int, help="replay this one, and leave out what it needs not")
     parser.add_argument("--first", type=int, default=0, help="begin with this seed (default: 0)")
+    parser.add_argument("--with", dest="more", choices=["rules"], help="access rules are on")
     arguments = parser.parse_args(argv)
+    kind = Intrusion if arguments.more else Conversation
     begun = time.perf_counter()
     total, seed = Report(), arguments.first if arguments.seed is None else arguments.seed
     slowest = (0.0, seed)
     while True:
         before = time.process_time()
         try:
-            total += Conversation(seed).run()
+            total += kind(seed).run()
         except Found as found:
             traceback.print_exception(found.error)
             print(found)
@@ -51,7 +54,7 @@ def main(argv: list[str] | None = None) -> int:
 def _explain(found: Found) -> None:
     """Print what was said last in the shortest conversation that fails as well."""
     steps = shrink(found)
-    again = Conversation(found.seed)
+    again = found.kind(found.seed)
     with contextlib.suppress(Found):
         again.run(steps)
     print(f"    needed are the steps {steps}; the last frames of these:")

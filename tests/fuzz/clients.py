@@ -86,6 +86,7 @@ class Client:
         self._unread: list[bytes] | None = None
         self.backlog = self.member.replica.clients.backlog
         self.connection = ClientConnection(self, self.member.replica.clients.answers.unflushed)
+        self.connection.identity = world.identity
         self.member.replica.add_connection(self.connection)
 
     # the server's end of the link

@@ -81,9 +81,13 @@ class Report:
 class Found(Exception):
     """Something that must not be, with the seed that shows it again."""
 
-    def __init__(self, seed: int, step: int, error: BaseException) -> None:
+    def __init__(
+        self, seed: int, step: int, error: BaseException, kind: type[Conversation]
+    ) -> None:
         what = f"{type(error).__name__}: {error}"
-        super().__init__(f"seed {seed}, step {step}: {what}\n    replay: make fuzz SEED={seed}")
+        replay = f"make fuzz SEED={seed}{' WITH=rules' if kind.identity else ''}"
+        super().__init__(f"seed {seed}, step {step}: {what}\n    replay: {replay}")
+        self.kind = kind
         self.seed = seed
         self.step = step
         self.error = error
@@ -91,6 +95,9 @@ class Found(Exception):
 
 class Conversation:
     """One run."""
+
+    identity = ""
+    """Who clients are, unless they are told otherwise."""
 
     def __init__(self, seed: int, count: int = 0) -> None:
         self.seed = seed
@@ -120,16 +127,24 @@ class Conversation:
     def _run(self, steps: Sequence[int]) -> Report:
         """Run to the end. Raises Found."""
         try:
-            self.members.start()
-            self.members.elect()
+            self.begin()
             self._serve(Random(0))
             for self.step in steps:
                 self._take_step(Random(f"{self.seed} {self.step}"))
             self._serve(Random(1))
             self._compare()
         except Exception as error:
-            raise Found(self.seed, self.step, error) from error
+            raise Found(self.seed, self.step, error, type(self)) from error
         return self.report
+
+    def begin(self) -> None:
+        """Start the servers."""
+        self.members.start()
+        self.members.elect()
+
+    def stranger(self, node_id: int, rng: Random) -> Stranger:
+        """Connect one more."""
+        return Stranger(self, node_id, rng)
 
     def session_ids(self) -> list[int]:
         """Sessions that strangers have or had."""
@@ -141,7 +156,7 @@ class Conversation:
         up = self.members.up
         self.strangers = [one for one in self.strangers if not one.is_closed and one.member in up]
         while len(self.strangers) < 4:
-            self.strangers.append(Stranger(self, rng.choice(up).node_id, rng))
+            self.strangers.append(self.stranger(rng.choice(up).node_id, rng))
         for one in rng.sample(self.strangers, rng.randint(1, 4)):
             one.talk(rng)
         chance = rng.random()
@@ -230,7 +245,7 @@ def shrink(found: Found) -> list[int]:
         for start in range(len(steps) - size, -1, -size):
             fewer = steps[:start] + steps[start + size :]
             try:
-                Conversation(found.seed).run(fewer)
+                found.kind(found.seed).run(fewer)
             except Found as again:
                 if type(again.error) is type(found.error):
                     steps = [step for step in fewer if step <= again.step]

@@ -9,8 +9,10 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.raft import follower
+from folkmoot.core.state.authorizer import Authorizer
 from tests.fuzz.conversation import Conversation, Found
 from tests.fuzz.impostors import Impostor
+from tests.fuzz.intruders import Intrusion
 from tests.fuzz.planted import PLANTED, planted
 
 SEEDS, PARTS = 60, 4
@@ -55,3 +57,21 @@ def test_an_append_that_is_not_checked_is_found(target: Any, name: str) -> None:
             except (AssertionError, StorageCorrupt):
                 return
     pytest.fail(f"{name}: not found by {SEARCH} impostors")
+
+
+@pytest.mark.sim
+def test_nothing_is_read_or_changed_that_is_not_allowed() -> None:
+    for seed in range(20):
+        Intrusion(seed).run()
+
+
+@pytest.mark.sim
+@pytest.mark.parametrize("name", ["_check_id", "_check_name", "_check_directory"])
+def test_a_check_of_rights_that_is_left_out_is_found(name: str) -> None:
+    with mock.patch.object(Authorizer, name, return_value=None):
+        for seed in range(SEARCH):
+            try:
+                Intrusion(seed).run()
+            except Found:
+                return
+    pytest.fail(f"{name}: not found by {SEARCH} intrusions")

@@ -46,7 +46,7 @@ CONFIGS: tuple[tuple[str, dict[Any, Any]], ...] = (
 )
 MACHINES: tuple[type[Machine], ...] = (*BUILTIN_MACHINES, Clumsy)
 KINDS: dict[Any, type[Machine]] = {kind.type_name: kind for kind in MACHINES}
-REGISTERED = (*MACHINES, Careless)
+REGISTERED: tuple[type[Machine], ...] = (*MACHINES, Careless)
 """Careless takes the place of Clumsy in some conversations."""
 
 

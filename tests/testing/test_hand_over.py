@@ -42,7 +42,7 @@ def test_at_any_moment_nothing_is_lost_and_nothing_raised_early(seed: int) -> No
                 tasks.start_soon(spin, old, "a", "b")
                 await anyio.sleep(seed * 0.0007)
                 async with old.hand_over() as offer:
-                    assert not (bare.held or job.held)
+                    assert (bare.held, job.held) == (False, False)
                     await anyio.sleep(0.1)
                     tasks.cancel_scope.cancel()
             assert "bare" in await new.take_over(offer)

@@ -579,7 +579,7 @@ class Client:
         for observer in tuple(self._observers):
             observer.add(change)
         for ready in tuple(self._ready):
-            ready.announce(state)
+            ready.announce(state, self.core.closed)
 
 
 def _several(what: str) -> UsageError:

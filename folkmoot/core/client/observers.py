@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Self
 
-from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
+from folkmoot.core.errors import OperationTimeout, UsageError
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import ConnectionState
 from folkmoot.core.usage_hints import READER, instead
@@ -33,12 +33,12 @@ class ConnectionReady:
         text = f"no session within the timeout; {self._describe()}"
         self.waiter.set_exception(OperationTimeout(text))
 
-    def announce(self, state: ConnectionState) -> None:
-        """Take note of a new state."""
+    def announce(self, state: ConnectionState, closed: Callable[[str], Exception]) -> None:
+        """Take note of a new state; `closed` says why the client has ended."""
         if state is ConnectionState.CONNECTED:
             self.waiter.set_result(None)
         elif state is ConnectionState.CLOSED:
-            self.waiter.set_exception(ClosedError("the client was closed before it had a session"))
+            self.waiter.set_exception(closed("was closed before it had a session"))
 
 
 @instead(READER)

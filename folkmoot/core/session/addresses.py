@@ -30,7 +30,7 @@ import attrs
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.errors import FolkmootError, OtherCluster, RemoteProtocolError
+from folkmoot.core.errors import FolkmootError, OtherCluster, PermissionDenied, RemoteProtocolError
 
 NEVER = float("inf")
 _CAUSES_MAX = 32
@@ -124,6 +124,8 @@ class Addresses:
         self._is_first_check = True
         self._elsewhere: set[str] = set()
         """Where another cluster has answered."""
+        self._denied: dict[str, str] = {}
+        """Where this client was not accepted as who it is, since it was last, and why."""
         self._config = config
         self._rng = rng
         self._told: list[str] = []
@@ -259,6 +261,7 @@ class Addresses:
 
     def ready(self, peer: Peer, now: float) -> None:
         """A connection carries the session: a leader there is avoided no more."""
+        self._denied.clear()
         peer.ready_at = now
         self._unanswered = 0
         self._served = {peer.address, *self._served.intersection([*self.known, *self._told])}
@@ -307,23 +310,27 @@ class Addresses:
 
     def refused(self, peer: Peer, error: FolkmootError) -> None:
         """A server does not take the client."""
-        if isinstance(error, OtherCluster):
+        if isinstance(error, PermissionDenied):
+            self._denied[peer.address] = str(error)
+        elif isinstance(error, OtherCluster):
             self._elsewhere.add(peer.address)
             if peer.is_check:
                 self.stranger = peer.address
 
-    def why_to_end(self) -> str:
-        """Say why this client cannot go on, whatever it tries; empty if it can."""
+    def why_to_end(self) -> FolkmootError | None:
+        """Say why this client cannot go on, whatever it tries; None if it can."""
         if self.stranger:
-            return (
+            return OtherCluster(
                 f"{self.stranger} belongs to another cluster than the other addresses: each "
                 "program would work with the one that answers first, so correct the list"
             )
         if self._elsewhere and self._elsewhere.issuperset(self.known):
-            return (
+            return OtherCluster(
                 "another cluster answers at all of its addresses, so its own is gone: open it anew"
             )
-        return ""
+        if self._denied and 2 * len(self._denied.keys() & set(self.known)) > len(self.known):
+            return PermissionDenied(next(iter(self._denied.values())))  # one alone may be behind
+        return None
 
     def note(self, peer: Peer, reason: str) -> None:
         """Remember what went wrong at an address."""

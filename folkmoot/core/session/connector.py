@@ -30,9 +30,8 @@ from typing import Any, Protocol
 
 from folkmoot.core.client_frames import (
     DIRECTORY,
-    PROTOCOL_VERSION,
     FrameType,
-    encode,
+    hello_frame,
     pack_operation,
     pack_resource,
     read_frame,
@@ -76,7 +75,7 @@ class Connector:
     - There is a trial only beside a present connection.
     """
 
-    def __init__(self, addresses: Addresses, session: Carried, name: str) -> None:
+    def __init__(self, addresses: Addresses, session: Carried, name: str, token: str) -> None:
         self.addresses = addresses
         self.present: Peer | None = None
         self.trial: Peer | None = None
@@ -87,6 +86,7 @@ class Connector:
         """Where its effects go: its owner's."""
         self._session = session
         self._name = name
+        self._token = token
         self._trial_until = NEVER
         self._check = Reminder(-math.inf)
         """When to look at the given addresses that are not known to be of this cluster: at once,
@@ -106,8 +106,8 @@ class Connector:
         if peer is not None:
             peer.is_connected = True
             self._step(peer, now)
-            hello = (PROTOCOL_VERSION, "client", self.addresses.cluster_id, 0, self._name)
-            self.effects.send.append((number, encode(FrameType.HELLO, *hello)))
+            hello = hello_frame(self.addresses.cluster_id, self._name, self._token)
+            self.effects.send.append((number, hello))
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
         """An attempt has failed, or a connection is lost."""

@@ -39,7 +39,6 @@ from folkmoot.core.errors import (
     ClosedError,
     ConfigError,
     FolkmootError,
-    OtherCluster,
     RemoteProtocolError,
     SessionExpired,
     from_wire,
@@ -90,7 +89,7 @@ class SessionClient:
         does nothing.
         """
         self._is_looked_at = False
-        self.connector = Connector(Addresses(addresses, config, rng), self, name)
+        self.connector = Connector(Addresses(addresses, config, rng), self, name, config.tls.token)
         self.traffic = Traffic(config)
         self.pipeline = self.traffic.pipeline
         self.reads = self.traffic.reads
@@ -189,7 +188,7 @@ class SessionClient:
     def closed(self, text: str) -> FolkmootError:
         """Return what an operation fails with that is not answered, as this has ended."""
         why = self.connector.addresses.why_to_end()
-        return OtherCluster(why) if why else ClosedError(f"the client {text}")
+        return why or ClosedError(f"the client {text}")
 
     # what the network brings
 
@@ -257,7 +256,7 @@ class SessionClient:
         why = self.connector.addresses.why_to_end()
         if why:
             self._effects.warnings.append(f"this client ends: {why}")
-            self.abandon(why, now)
+            self.abandon(str(why), now)
         if self._running:
             self.connector.tick(now, is_bound=self.bound, may_move=self._may_move)
 

@@ -319,7 +319,8 @@ class CommandRunner:
         One who refuses has changed nothing. Where it is seen to have, the resource breaks.
         """
         context, what = self._context, ""
-        if isinstance(error, MachineFault):
+        is_missing = isinstance(error, MachineMissing) and context.resource.id == DIRECTORY
+        if is_missing or isinstance(error, MachineFault):
             raise error
         if isinstance(error, UnknownType) and context.resource.id == DIRECTORY:
             raise self._miss(error, operation) from error

@@ -1,0 +1,148 @@
+"""What one server does about access: tokens, sessions, rates, and operators' questions."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
+from folkmoot.core.replica.status import ADMIN_OPERATIONS
+from folkmoot.core.state.sessions import hash_secret
+from tests.core.scratch import named
+from tests.fuzz.clients import Client, pack
+from tests.fuzz.intruders import Intrusion
+
+DENIED, ANN, SECRET = "permission_denied", "client/ann", b"sixteen of bytes"
+MINE = named("mine", "map")
+
+
+class Caller(Client):
+    """Says one thing at a time, and returns the answer: or that it was refused."""
+
+    def __init__(self, world: Intrusion, identity: str = "", token: Any = None) -> None:
+        super().__init__(world, 1)
+        self.connection.identity, self.connection.needs_token = identity, not identity
+        self.answers: list[tuple[FrameType, list[Any]]] = []
+        self.greeting = self.ask(
+            FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, {"token": token}
+        )
+
+    def heard(self, frame_type: FrameType, fields: list[Any]) -> None:
+        super().heard(frame_type, fields)
+        if frame_type not in (FrameType.LEADER, FrameType.MEMBERS, FrameType.KEPT):
+            self.answers.append((frame_type, fields))
+
+    def ask(self, frame_type: FrameType, *fields: Any, body: bytes = b"") -> list[Any]:
+        self.answers.clear()
+        self.say((frame_type, 0, body or pack(fields)))
+        self.world.members.until(lambda: self.answers)
+        return self.answers[0][1]
+
+    def open(self) -> list[Any]:
+        return self.ask(FrameType.OPEN_SESSION, SECRET, 100_000, "")
+
+    def do(self, *operations: Any) -> list[Any]:
+        """Return the errors."""
+        body = encode_commands(self.session_id, self.sequence + 1, self.sequence, 0, [*operations])
+        self.sequence += len(operations)
+        return self.ask(FrameType.COMMANDS, body=body)[3] or []
+
+    def read(self, *operations: Any) -> list[Any]:  # type: ignore[override]
+        """Return the codes of the errors."""
+        errors = self.ask(FrameType.READ, 1, "sequential", 0, 0, operations)[3]
+        return [error[1] for error in errors or ()]
+
+
+def cluster(count: int = 1) -> Intrusion:
+    world = Intrusion(1, count)
+    world.begin()
+    world.members.do([0, "set_rules", [ANN, "mine", ["write"], True]])
+    world.members.settle()
+    return world
+
+
+def test_what_is_denied_stays_out_of_the_log_and_tells_nothing() -> None:
+    world = cluster()
+    ann = Caller(world, ANN)
+    ann.open()
+    errors = ann.do([named("x", "map"), "set", ["k", b"smuggled"]], [max(world.guarded), "no", []])
+    assert [error[1] for error in errors] == [DENIED, DENIED]
+    assert "PLANTED" not in str(errors)
+    assert not any(b"smuggled" in data for data in world.members.disks()[1].values())
+
+
+def test_a_session_belongs_to_who_opened_it() -> None:
+    world = cluster()
+    ann = Caller(world, ANN)
+    session = ann.open()[0]
+    assert Caller(world, "client/eve").open()[0] == DENIED
+    resume = FrameType.RESUME_SESSION, session, SECRET, 0, 1
+    assert Caller(world, "client/eve").ask(*resume)[1] == "unknown"
+    assert not ann.is_closed
+    assert Caller(world, ANN).ask(*resume)[1] == 100_000
+
+
+@pytest.mark.parametrize("end", ["revoked", "out of time"])
+def test_tokens(end: str) -> None:
+    world = cluster()
+    world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
+    for wrong in ("c:wrong", None, b"c:right", hash_secret(b"c:right"), [1]):
+        assert Caller(world, token=wrong).greeting[0] == DENIED
+    ann = Caller(world, token="c:right")
+    ann.open()
+    assert ann.do([MINE, "clear", []]) == []
+    if end == "revoked":
+        world.members.do([0, "revoke_tokens", [ANN]])
+    else:
+        world.members[1].replica.raft.state.unix_ms = lambda: 1000_000
+    world.members.until(lambda: ann.is_closed, 2)
+    assert Caller(world, token="c:right").greeting[0] == DENIED
+
+
+@pytest.mark.parametrize("identity", [ANN, "node/7", "client/root"])
+def test_every_question_of_operators(identity: str) -> None:
+    world = cluster()
+    caller, backups = Caller(world, identity), world.members[1].replica.snapshots.backups
+    names = {*ADMIN_OPERATIONS, *backups.operations}
+    allowed = {one for one in names if caller.ask(FrameType.ADMIN, 1, one, ["x"] * 9)[1] != DENIED}
+    expected = {ANN: {"status", "report_loss"}, "node/7": {"status", "join"}}
+    assert allowed == expected.get(identity, names)
+    status = caller.ask(FrameType.ADMIN, 1, "status", [])[2]
+    assert (status["resources"] > 0) is (identity == "client/root")
+
+
+def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> None:
+    world = cluster()
+    assert Caller(world, "node/7").open()[0] == DENIED
+    assert Caller(world, "node/7").ask(FrameType.READ, 1, "lease", 0, 0, [])[0] == DENIED
+    world.members.do([0, "set_rules", ["node/7", "", ["admin"], False]])
+    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [])[1] == DENIED
+
+
+@pytest.mark.parametrize("what", ["question", "read"])
+def test_a_server_that_has_just_started_does_not_go_by_its_old_rules(what: str) -> None:
+    world = cluster(3)
+    for member in world.members.up:
+        member.kill()
+    world.members.start()
+    ann = Caller(world, ANN)
+    assert not world.members[1].replica.gatekeeper.policy.is_on
+    if what == "read":
+        assert ann.read([named("map a", "map"), "size", []]) == [DENIED]
+    else:
+        assert ann.ask(FrameType.ADMIN, 1, "sessions", [])[1] == DENIED
+
+
+def test_a_rate_is_for_one_identity_and_lets_it_give_back() -> None:
+    world = cluster()
+    world.members.do([0, "set_quota", [ANN, {"rate": 5}]])
+    ann, write = Caller(world, ANN), [MINE, "set", ["k", b""]]
+    ann.open()
+    assert ann.do(*[write] * 10) == []
+    assert [error[:2] for error in ann.do([MINE, "pop", ["k"]], write)] == [[1, "limit_exceeded"]]
+    assert Caller(world, ANN).read([MINE, "size", []]) == ["limit_exceeded"]
+    assert ann.read([0, "count", []]) == []
+    assert Caller(world, "client/root").read([MINE, "size", []]) == []
+    world.members.run(1)
+    assert ann.do(write) == []

@@ -1,0 +1,170 @@
+"""Rules, tokens, quotas and the audit trail, as an operator and programs meet them."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot import certificates
+from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.core.audit import Audited
+from folkmoot.core.server.audit_trail import WAITING_MAX, AuditTrail
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+
+
+@pytest.fixture(scope="module")
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with local_cluster(nodes=3, port=0, tls=True) as found:
+        for server in found.servers:
+            with server.config_path.open("a") as file:
+                file.write(f'\n[audit]\ndirectory = "{found.directory}/audit-{server.node_id}"\n')
+        found.start()
+        anyio.run(found.wait_ready, 30)
+        assert "is an administrator" in say(found, "access on")
+        yield found
+        anyio.run(found.stop)
+
+
+def say(cluster: LocalCluster, words: str, exits: int = 0, **variables: str) -> str:
+    done = subprocess.run(
+        [sys.executable, "-m", "folkmoot", "--url", cluster.url, *words.split()],
+        capture_output=True,
+        text=True,
+        env=os.environ | variables,
+        check=False,
+    )
+    assert done.returncode == exits, done.stderr
+    return (done.stdout or done.stderr).strip()
+
+
+def client(cluster: LocalCluster, name: str) -> folkmoot.Cluster:
+    folder, _ = certificates.issue(cluster.directory / "certs", "client", name)
+    return folkmoot.open(cluster.url, tls=folder)
+
+
+def trail(folder: Path, pattern: str = "audit-*/*.jsonl") -> list[dict[str, Any]]:
+    return [
+        json.loads(one) for path in folder.glob(pattern) for one in path.read_text().splitlines()
+    ]
+
+
+async def test_rules_and_a_watch_whose_right_is_taken_away(cluster: LocalCluster) -> None:
+    say(cluster, "access allow billing invoices write lock")
+    assert say(cluster, "access test billing invoices/7 read").startswith("allowed by `allow")
+    assert say(cluster, "access test billing invoices2 read", 1) == "denied as no rule allows it"
+    async with client(cluster, "billing") as billing:
+        paid, due = billing.map("invoices/paid"), billing.map("invoices/due")
+        async with billing.lock("invoices/7") as held:
+            await paid.set("7", True, fence=held)
+        with pytest.raises(folkmoot.PermissionDenied, match="access allow client/billing 'wages'"):
+            await billing.lock("wages").acquire()
+        async with paid.watch() as ended, due.watch() as goes_on:
+            await anyio.to_thread.run_sync(say, cluster, "access deny billing invoices/paid read")
+            with pytest.raises(folkmoot.PermissionDenied):
+                await anext(ended)
+            assert isinstance(await anext(goes_on), folkmoot.Resync)
+        assert "invoices/paid" not in [one.name for one in await billing.resources()]
+    assert "deny\tclient/billing\tinvoices/paid\tread" in say(cluster, "access ls")
+    assert "write" in say(cluster, "access remove billing invoices/paid")
+    found = {(one["event"], one["identity"], one.get("why")) for one in trail(cluster.directory)}
+    assert ("denied", "client/billing", None) in found
+    assert ("session ended", "client/billing", "rights revoked") in found
+
+
+async def test_a_token_and_no_secret_in_any_output(cluster: LocalCluster) -> None:
+    token = say(cluster, "token issue cron")
+    say(cluster, "access allow cron reports write")
+    said = [say(cluster, "set wages PLANTED-KEY PLANTED-VALUE", 77, FOLKMOOT_TLS_TOKEN=token)]
+    said += [say(cluster, "status", FOLKMOOT_TLS_TOKEN=token), say(cluster, "token ls")]
+    said.append(say(cluster, "ls", ExitCode.DENIED, FOLKMOOT_TLS_TOKEN=token + "PLANTED"))
+    async with folkmoot.open(cluster.url, token=token) as cron:
+        await cron.map("reports").set("PLANTED-KEY", "PLANTED-VALUE")
+        with pytest.raises(folkmoot.PermissionDenied):
+            await cron.map("wages").get("PLANTED-KEY")
+        said += [repr(cron), repr(cron.client.config)]
+        await anyio.to_thread.run_sync(say, cluster, "token revoke cron")
+        with pytest.raises(folkmoot.PermissionDenied, match="revoked"):
+            await cron.map("reports").get("k")
+    said += [one.log_path.read_text() for one in cluster.servers] + [str(trail(cluster.directory))]
+    secret = token.partition(":")[2]
+    assert not [one for one in said if "PLANTED" in one or secret in one]
+    files = [one for one in cluster.directory.rglob("*") if one.is_file()]
+    assert not [one for one in files if secret.encode() in one.read_bytes()]
+
+
+async def test_a_quota(cluster: LocalCluster) -> None:
+    say(cluster, "access allow batch-* scratch write")
+    say(cluster, "access quota batch-* --bytes 1k")
+    async with client(cluster, "batch-1") as one, client(cluster, "batch-2") as other:
+        await one.map("scratch/1").set("a", "x" * 1000)
+        with pytest.raises(folkmoot.LimitExceeded, match="its quota is 1000"):
+            await one.map("scratch/1").set("b", "")
+        await other.map("scratch/2").set("b", "")
+    assert "bytes\t1104\t1000" in say(cluster, "access quota batch-1")
+
+
+async def test_what_administrators_do_is_in_the_trail(cluster: LocalCluster) -> None:
+    async with folkmoot.open(cluster.url) as root:
+        await root.lock("stuck").acquire()
+        await root.lock("stuck").break_lock()
+    say(cluster, f"snapshot save {cluster.directory}/backup")
+    say(cluster, "member demote 3 --force")
+    say(cluster, "member promote 3")
+    found = {one.get("operation", one["event"]) for one in trail(cluster.directory)}
+    assert found >= {"break_lock", "snapshot_begin", "demote_member", "members", "rule"}
+
+
+def test_a_disk_that_stands_still_costs_records_and_no_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = folkmoot.AuditConfig(directory=str(tmp_path), bytes_max=1 << 22)
+    audit, goes_on, append = (
+        AuditTrail(config, 1, lambda: 0.0),
+        threading.Event(),
+        AuditTrail._append,
+    )
+
+    def stuck(*args: Any) -> None:
+        goes_on.wait()
+        append(*args)
+
+    monkeypatch.setattr(AuditTrail, "_append", stuck)
+    for number in range(WAITING_MAX):
+        audit.add(Audited("denied", f"client/{number}", {}))
+    audit.add(Audited("rule", "client/root", {}))
+    goes_on.set()
+    audit.close()
+    audit._thread.join()
+    assert sum(one.get("count", 1) for one in trail(tmp_path, "clients.*")) == WAITING_MAX
+    assert len(trail(tmp_path, "clients.*")) < WAITING_MAX * 0.51
+    assert [one["event"] for one in trail(tmp_path, "changes.*")] == ["rule"]
+
+
+def test_the_trail_is_bounded_and_private(tmp_path: Path) -> None:
+    config = folkmoot.AuditConfig(directory=str(tmp_path), bytes_max=1 << 16)
+    audit = AuditTrail(config, 1, lambda: 0.0)
+    for number in range(1000):
+        for event in ("rule", "denied"):
+            audit.add(Audited(event, f"client/{number}", {"name": "a\nb"}))
+    audit.close()
+    audit._thread.join()
+    assert 1 << 15 < sum(one.stat().st_size for one in tmp_path.iterdir()) <= 1 << 16
+    assert {one.stat().st_mode & 0o777 for one in tmp_path.iterdir()} == {0o600}
+    assert trail(tmp_path, "changes.jsonl")[-1]["identity"] == "client/999"
