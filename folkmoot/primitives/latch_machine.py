@@ -13,8 +13,8 @@ first command says that has one. It may come last.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import ConditionFailed, LimitExceeded
 from folkmoot.core.state.machine import Context, QueryContext, command, query
@@ -99,6 +99,11 @@ class LatchMachine(WaitingMachine):
             "done": self._done,
             **self.waiters(context),
         }
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy what was counted: all keys, since their number decides whether one more fits."""
+        empty._total, empty._done, empty._keys = self._total, self._done, self._keys.copy()
+        return all(name == "count_down" for name, _ in commands)
 
     def is_empty(self) -> bool:
         """Say whether nothing was counted or said, and nobody waits."""

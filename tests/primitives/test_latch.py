@@ -1,0 +1,51 @@
+"""What only the latch promises: how it counts in a transaction."""
+
+import pytest
+
+import folkmoot
+from folkmoot.primitives import latch_machine
+
+pytestmark = pytest.mark.anyio
+
+
+async def count(cluster: folkmoot.Cluster, *keys: str) -> list[int | None]:
+    async with cluster.transaction() as t:
+        rests = [t.do(cluster.latch("l").count_down, key=key) for key in keys]
+    return [rest.value for rest in rests]
+
+
+async def test_a_transaction_counts_several_times() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.latch("l").reset(3)
+        assert await count(cluster, "a", "", "b", "") == [2, 1, 0, 0]
+        await cluster.latch("l").wait(timeout=5)
+
+
+@pytest.mark.parametrize(
+    ("key", "error"),
+    [("a", folkmoot.NotDone), ("b", folkmoot.NotDone), ("c", folkmoot.LimitExceeded)],
+)
+async def test_a_key_twice_or_one_too_many_refuses_all(
+    key: str, error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(latch_machine, "KEYS_MAX", 2)
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.latch("l", count=5).count_down(key="a")
+        with pytest.raises(error):
+            await count(cluster, "b", key)
+        assert await count(cluster, "b") == [3]
+
+
+async def test_another_total_or_a_reset_refuses_all() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        latch = cluster.latch("l")
+        await latch.reset(5)
+        for second, text in (
+            (cluster.latch("l", count=7).count_down, "counts 5 in all"),
+            (latch.reset, "give it one of them"),
+        ):
+            with pytest.raises(folkmoot.CommandError, match=text):  # noqa: PT012 - as it ends
+                async with cluster.transaction() as t:
+                    t.do(latch.count_down)
+                    t.do(second, 1)
+        assert await latch.count() == 5
