@@ -303,3 +303,39 @@ def test_only_who_knows_the_secret_takes_over() -> None:
     log.tick(2000)
     assert log.mux.directory.resources[lock].machine.holds_grant(token)
     assert log.replay().digest() == log.mux.digest()
+
+
+def test_an_offer_lasts_ten_minutes_at_most() -> None:
+    log = Log(SMALL, Registry.of(BUILTIN_MACHINES))
+    old = log.client("old")
+    assert old.do(0, "offer", bytes(32), 3_600_000, []) is None
+    session = log.mux.sessions.get(old.id)
+    assert session is not None
+    assert session.timeout_ms == 600_000
+
+
+async def test_who_waited_is_told_when_nothing_is_handed_over() -> None:
+    async with clusters(2) as (old, rival), anyio.create_task_group() as tasks:
+        held, told = anyio.Event(), anyio.Event()
+
+        async def stubborn() -> None:
+            with pytest.raises(folkmoot.LockLost):
+                async with old.lock("nightly"):
+                    held.set()
+                    with anyio.move_on_after(5, shield=True):
+                        await told.wait()
+
+        async def wait() -> None:
+            with pytest.raises(folkmoot.Unavailable, match="can be asked for again"):
+                await old.lock("busy").acquire()
+            told.set()
+
+        await rival.lock("busy").acquire()
+        tasks.start_soon(stubborn)
+        tasks.start_soon(wait)
+        await held.wait()
+        await somebody_waits(rival.lock("busy"))
+        with pytest.raises(folkmoot.OperationTimeout):
+            await leave(old, timeout=0.05)
+        with anyio.fail_after(5):
+            await told.wait()

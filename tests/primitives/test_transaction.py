@@ -411,3 +411,9 @@ async def test_of_threads() -> None:
         import anyio.to_thread
 
         await anyio.to_thread.run_sync(work)
+
+
+async def test_an_operation_has_no_timeout_of_its_own() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        with pytest.raises(folkmoot.UsageError, match="give it to all"):
+            cluster.transaction().do(cluster.counter("c").add, 1, timeout=1)

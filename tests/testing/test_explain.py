@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.explanation import explanation
 from folkmoot.testing import Process, Simulation, simulate
 
 Story = Callable[[Simulation, Process[None]], Awaitable[None]]
@@ -215,3 +216,21 @@ def test_nobody_can_speak_for_another_client() -> None:
             return str((await cluster.explain("invoice")).sessions)
 
     assert "my fault" not in simulate(test, seed=1)
+
+
+def told_of(*happenings: tuple[str, str, int]) -> folkmoot.Explanation:
+    """Put into words what has happened: what, to which client, under which token."""
+    rows = [[0, 1, what, 1, client, token, 0, "", ""] for what, client, token in happenings]
+    told = {"type": "lock", "since": 0, "sessions": [], "leaders": [], "happenings": rows}
+    return explanation("invoice", told)
+
+
+def test_why_tells_the_end_of_that_very_grant() -> None:
+    told = told_of(("released", "ann", 1), ("released", "bob", 2), ("granted", "ann", 3))
+    assert told.why(2) == "bob gave it back (token 2)"
+    assert told.why(3) is None
+
+
+def test_a_name_cannot_steer_the_terminal() -> None:
+    (granted,) = told_of(("granted", "ann\x1b[2J\n", 1)).happenings
+    assert granted.text.isprintable()

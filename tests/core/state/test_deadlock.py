@@ -294,3 +294,20 @@ def test_two_tasks_that_say_they_wait_by_one_claim() -> None:
         client.low_water = client.sequence
         client.do(0, "unblocked", number)
     assert world.log.mux.sessions.blocked.size == 0
+
+
+def test_one_session_has_only_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("folkmoot.core.state.deadlock.SESSION_MAX", 2)
+    world = World(5)
+    holder, first, stranger, _, second = world.tasks
+    assert first.client is second.client
+    world.take(holder, ["a"], lambda _: [])
+    assert world.take(first, ["a", "b"], lambda _: []) is None
+    assert world.take(stranger, ["a", "b"], lambda _: []) is None
+    assert world.take(second, ["a", "b"], lambda _: [])[0] == "limit_exceeded"
+
+
+def test_a_search_that_is_given_up_refuses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("folkmoot.core.state.deadlock.COMPARED_MAX", 1)
+    _, answer = circle_of("abc")
+    assert answer is None
