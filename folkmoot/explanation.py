@@ -24,6 +24,8 @@ _TAKEN = {
     "resized": "there are fewer now than it wanted",
     "deleted": "what it was for was deleted",
 }
+_LATELY = 0.7
+"""Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 NAMED_MAX = 60
 """Characters of a client's name in a sentence."""
 
@@ -52,7 +54,9 @@ class LostSession:
     last_seen: float
     ended_at: float
     why: str
-    """ "closed", "expired", "unread" (it did not take its events) or "restored" (a backup was)."""
+    """ "closed", "expired", "unread" (it did not take its events), "offered" (and nobody took
+    over), "rights revoked", or "restored" (a backup was).
+    """
     reports: tuple[Report, ...]
 
     @classmethod
@@ -69,7 +73,7 @@ class LostSession:
         own = next((report for report in self.reports if report.server == 0), None)
         silent_s = self.ended_at - self.last_seen
         # Who closes in order was heard of lately; who was given up closes it once he can.
-        if self.why == "closed" and own is None and silent_s < self.timeout * 0.7:
+        if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
             return "it closed its session, which gives back all that it held"
         if self.why == "unread":
             return "it did not take what the servers had to tell it, so they ended its session"
@@ -145,8 +149,14 @@ class Explanation:
     def why(self, token: int) -> str | None:
         """Say how the grant with this fencing token ended; None: it has not, or long ago."""
         ends = ("released", "lost", "taken", "handed over", "unclaimed")
-        found = (one for one in self.happenings if one.token == token and one.what in ends)
-        return next((one.text for one in found), None)
+        was_granted = False
+        for one in self.happenings:
+            if one.token == token and one.what in ends:
+                return one.text
+            if was_granted and one.what in ("deleted", "broken"):
+                return one.text
+            was_granted = was_granted or one.token == token
+        return None
 
     def __str__(self) -> str:
         lines = [f"{clock(one.time)}  {one.text}" for one in self.happenings]

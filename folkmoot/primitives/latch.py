@@ -88,9 +88,9 @@ class Latch(Waiting):
 
     async def reset(self, count: int, **options: Unpack[WriteOptions]) -> None:
         """Count anew, down from this, for everybody."""
-        if self._count is not None:
-            self._count = integer(count, "count", 0)
         await self._write(LatchMachine.reset, integer(count, "count", 0), **options)
+        if self._count is not None:
+            self._count = count
 
     async def wait(self, *, timeout: Duration | None = None) -> None:
         """Wait until the count is 0, at most for `timeout`; then OperationTimeout is raised.

@@ -59,8 +59,8 @@ class LatchMachine(WaitingMachine):
             n = 0
         elif key and len(self._keys) >= KEYS_MAX:
             raise LimitExceeded(f"{KEYS_MAX} keys were counted: count more without keys")
+        context.accept()  # also a key that comes again: its transaction is to go on
         if n or self._is_news(total):
-            context.accept()
             if key and n:
                 self._keys[key] = None
             self._done = min(self._done + n, COUNT_MAX)

@@ -17,28 +17,22 @@ async def count(cluster: folkmoot.Cluster, *keys: str) -> list[int | None]:
 async def test_a_transaction_counts_several_times() -> None:
     async with folkmoot.open("memory://") as cluster:
         await cluster.latch("l").reset(3)
-        assert await count(cluster, "a", "", "b", "") == [2, 1, 0, 0]
+        assert await count(cluster, "a", "", "a", "b") == [2, 1, 1, 0]
         await cluster.latch("l").wait(timeout=5)
 
 
-@pytest.mark.parametrize(
-    ("key", "error"),
-    [("a", folkmoot.NotDone), ("b", folkmoot.NotDone), ("c", folkmoot.LimitExceeded)],
-)
-async def test_a_key_twice_or_one_too_many_refuses_all(
-    key: str, error: type[Exception], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_key_too_many_refuses_all(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(latch_machine, "KEYS_MAX", 2)
     async with folkmoot.open("memory://") as cluster:
         await cluster.latch("l", count=5).count_down(key="a")
-        with pytest.raises(error):
-            await count(cluster, "b", key)
+        with pytest.raises(folkmoot.LimitExceeded):
+            await count(cluster, "b", "c")
         assert await count(cluster, "b") == [3]
 
 
 async def test_another_total_or_a_reset_refuses_all() -> None:
     async with folkmoot.open("memory://") as cluster:
-        latch = cluster.latch("l")
+        latch = cluster.latch("l", count=5)
         await latch.reset(5)
         for second, text in (
             (cluster.latch("l", count=7).count_down, "counts 5 in all"),
@@ -48,4 +42,4 @@ async def test_another_total_or_a_reset_refuses_all() -> None:
                 async with cluster.transaction() as t:
                     t.do(latch.count_down)
                     t.do(second, 1)
-        assert await latch.count() == 5
+        assert await latch.count_down() == 4

@@ -234,3 +234,11 @@ def test_why_tells_the_end_of_that_very_grant() -> None:
 def test_a_name_cannot_steer_the_terminal() -> None:
     (granted,) = told_of(("granted", "ann\x1b[2J\n", 1)).happenings
     assert granted.text.isprintable()
+
+
+@pytest.mark.anyio
+async def test_why_knows_a_lock_that_was_deleted_while_it_was_held() -> None:
+    async with folkmoot.open("memory://", name="ann") as cluster:
+        held = await cluster.lock("l").acquire()
+        await cluster.delete("l")
+        assert (await cluster.explain("l")).why(held.token) == "ann deleted it"

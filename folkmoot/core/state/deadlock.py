@@ -46,6 +46,8 @@ LINKS_MAX = 10
 
 Claim = tuple[int, int]
 """A session, and the number of its request."""
+Place = tuple[int, int]
+"""The same from its task's side: a resource's id, and the number of the request."""
 Pairs = Sequence[Sequence[int]]
 IsBefore = Callable[[int, Claim, list[Claim]], bool]
 """Says of a resource whether a claim is before one of those that wait there."""
@@ -55,19 +57,16 @@ HeldUp = Callable[[int, list[Claim], list[Claim]], Collection[Claim]]
 
 @attrs.frozen(eq=False)
 class BlockedTask:
-    """A task that is in the way of others while it waits.
-
-    Each claim is (resource id, request).
-    """
+    """A task that is in the way of others while it waits."""
 
     session: int
     number: int
     """Chosen by its client."""
-    waits: tuple[Claim, ...]
-    holds: tuple[Claim, ...]
+    waits: tuple[Place, ...]
+    holds: tuple[Place, ...]
 
     @property
-    def in_the_way(self) -> tuple[Claim, ...]:
+    def in_the_way(self) -> tuple[Place, ...]:
         """What others may wait for until it goes on. One claim that waits and is the only one
         keeps nobody waiting but by what it waits for itself.
         """

@@ -41,7 +41,7 @@ from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state.authorizer import Authorizer
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, deadlock
+from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
 from folkmoot.core.state.machine import (
     Machine,
     Registry,
@@ -400,7 +400,7 @@ class Directory(PolicyCommands):
         what it waits for, names of what it holds] each: the first of them.
         """
 
-        def names(claims: Sequence[Claim]) -> _Names:
+        def names(claims: Sequence[Place]) -> _Names:
             return [name for one, _ in claims if (name := self._readable_name(context, one))]
 
         rows: _BlockedRows = []

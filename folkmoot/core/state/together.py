@@ -216,21 +216,8 @@ class Together:
             is_plain = type(reference) is int and len(operation) == 3
             found = plan.session.opened.get(reference) if is_plain else None
             resource = context.resource = found or self._resource_of(plan, position)
-            if context.known:
-                if any(type(one[1]) is FailingName for one in plan.operations):
-                    return None  # all were accepted, and one failed when it was done
-                context.heed(resource, _call(name, position))
-            if len(resource.sessions) > 1:
-                plan.count_events(resource.machine.events_of(name, operation[2]))
-            if resource.name in plan.tried and reference != DIRECTORY:
-                if self._do_on_draft(plan, resource, position):
-                    return None
-            else:
-                plan.tried[resource.name] = None
-                self._trial.index = context.index + 1 + position
-                resource.call(self._trial, name, operation[2])
-        except _Accepted:
-            return None
+            if self._is_accepted(plan, resource, position):
+                return None
         except CommandError as error:
             if isinstance(error, UnknownType) and resource.id == DIRECTORY:
                 context.index += 1 + position
@@ -245,6 +232,25 @@ class Together:
             return self._fail_in_trial(resource, _call(name, position), error)
         what = f"{name!r} of {resource.describe()} has nothing to do"
         return NotDone(f"{what}: a condition does not hold, or it is so already")
+
+    def _is_accepted(self, plan: _Plan, resource: Resource, position: int) -> bool:
+        """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
+        context, (_, name, args, *_) = self._context, plan.operations[position]
+        if context.known:
+            if any(type(one[1]) is FailingName for one in plan.operations):
+                return True  # all were, and one failed when it was done
+            context.heed(resource, _call(name, position))
+        if len(resource.sessions) > 1:
+            plan.count_events(resource.machine.events_of(name, args))
+        if resource.name in plan.tried and resource.id != DIRECTORY:
+            return self._do_on_draft(plan, resource, position)
+        plan.tried[resource.name] = None
+        self._trial.index = context.index + 1 + position
+        try:
+            resource.call(self._trial, name, args)
+        except _Accepted:
+            return True
+        return False
 
     def _do_on_draft(self, plan: _Plan, resource: Resource, position: int) -> bool:
         """Do a command that is not the first for its resource; say whether it was accepted."""

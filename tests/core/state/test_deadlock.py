@@ -226,7 +226,7 @@ def test_what_one_holds_of_a_semaphore_may_be_in_ones_own_way() -> None:
     ]
 
 
-def seconds_of(world: World, do: Callable[[], object]) -> float:
+def steps_of(world: World, do: Callable[[], object]) -> float:
     """How much work a command is, in steps of Python: no clock, so no noise."""
     steps = 0
 
@@ -246,8 +246,7 @@ def test_many_who_take_the_same_locks_cost_little() -> None:
     """Reproduces a cluster that stood still, with 400 tasks in `cluster.locks("a", "b")`."""
     world = World(400)
     costs = [
-        seconds_of(world, partial(world.take, task, ["a", "b"], lambda _: []))
-        for task in world.tasks
+        steps_of(world, partial(world.take, task, ["a", "b"], lambda _: [])) for task in world.tasks
     ]
     assert max(costs) < 20_000
     assert world.log.mux.sessions.blocked.size > 700
@@ -269,7 +268,7 @@ def test_a_large_knot_costs_little() -> None:
         held, waits = [[room, 2 * number]], [[room, 2 * number + 1]]
         client.low_water = client.sequence
         do = partial(client.do, 0, "blocked", number, waits, held)
-        costs.append(seconds_of(world, do))
+        costs.append(steps_of(world, do))
     assert max(costs) < 30_000
 
 
