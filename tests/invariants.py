@@ -51,6 +51,7 @@ from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.core.state.fault_votes import Findings
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.owned_items import OwnedItems
+from folkmoot.core.state.quotas import Quotas
 from folkmoot.core.state.resource import UNTRACKED, Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.session_limit import _ALL, Places
@@ -88,6 +89,10 @@ CHECKS: dict[type, Callable[[Any], None]] = {}
 _RAFT = "tests/sim/checks/consensus.py"
 _WATCHES = "tests/primitives/test_watch.py"
 HELD_BY = {
+    "AuditTrail": "tests/e2e/test_access.py",
+    "Authorizer": "tests/core/state/test_access.py",
+    "Gatekeeper": "tests/core/replica/test_gatekeeper.py",
+    "PolicyCommands": "tests/core/state/test_access.py",
     # What never happens, or happens once: seen over time, not in one moment.
     "BackgroundTask": "tests/test_cluster.py",
     "Call": "tests/sync/test_threads.py",
@@ -421,6 +426,14 @@ def _(it: BlockedTasks) -> None:
     for task in {task for found in it._claims.values() for task in found.values()}:
         for resource_id, request in task.in_the_way:
             assert it._claims[resource_id][task.session, request] is task
+
+
+@holds(Quotas)
+def _(it: Quotas) -> None:
+    resources = it._directory.resources.values()
+    assert it.created == Counter(one.creator for one in resources if isinstance(one.creator, str))
+    charged = {(who, one) for who, found in it._charged.items() for one in found}
+    assert charged == {(who, one) for one in resources for who in one.charged_to}
 
 
 @holds(Places)

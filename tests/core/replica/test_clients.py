@@ -13,10 +13,12 @@ from folkmoot.core.config import LimitsConfig, NodeConfig
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.gatekeeper import Gatekeeper
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.space_shortage import Shortage
+from folkmoot.core.state.sessions import SessionTable
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
@@ -40,6 +42,8 @@ class FakeReplica:
         factory=lambda: SimpleNamespace(backups=SimpleNamespace(forget=lambda connection: None))
     )
 
+    gatekeeper: Gatekeeper = attrs.field(default=attrs.Factory(Gatekeeper, takes_self=True))
+
     def shortage(self, now: float) -> Shortage | None:
         return self.short
 
@@ -52,8 +56,8 @@ class FakeReplica:
         return self
 
     @property
-    def sessions(self) -> dict[int, Any]:
-        return {}
+    def sessions(self) -> SessionTable:
+        return SessionTable()
 
     def is_freeing(self, operation: list[Any], may_come: bool, **_: Any) -> bool:
         if operation[1] == "free new":

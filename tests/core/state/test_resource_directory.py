@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from folkmoot.core.batch import decode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError
+from folkmoot.core.state.context import ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -315,7 +316,7 @@ def test_listing_agrees_with_sorting_all_names(
             directory.remove(plain.pop(name))
         elif what == "list":
             prefix = name[:-1]
-            found = directory.list(None, prefix, after, limit)  # type: ignore[arg-type]
+            found = directory.list(ReadContext(directory._sessions), prefix, after, limit)
             right = sorted(n for n in plain if n.startswith(prefix) and n > after)[:limit]
             assert [row[0] for row in found] == right
 

@@ -418,7 +418,7 @@ RESOURCE = [2, "s", "scratch", 1, {}, 1, pack([0, [], [], []]), []]
         ([(1, 0, pack([2, 1, 0, 0, 0]))], "version 2, this program knows 1"),
         ([(1, 0, CORE), (9, 0, CORE)], "record 0 of kind 9"),
         ([(1, 0, CORE), (2, 2, pack(3))], "is none: TypeError"),
-        ([(1, 0, CORE), (2, 2, pack(RESOURCE[:5]))], "is none: TypeError"),
+        ([(1, 0, CORE), (2, 2, pack(RESOURCE[:5]))], "is none: ValueError"),
         ([(1, 0, CORE), (3, 5, SESSION)], "record 5 of kind 3, .* is none: KeyError: 77"),
         ([(1, 0, CORE), (3, 5, pack([5, b"x"]))], "is none: ValueError"),
     ],
