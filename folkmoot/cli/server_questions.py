@@ -21,7 +21,8 @@ from folkmoot.core.errors import ConnectionLost, RemoteProtocolError, from_wire
 from folkmoot.transport.address import cause_of, parse_address
 from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.frame import FrameReader
-from folkmoot.transport.secure_stream import secure
+from folkmoot.transport.secure_stream import SecureStream
+from folkmoot.transport.tls import Tls
 
 _FRAME_BYTES_MAX = 16 << 20
 _NAME = "folkmoot command line"
@@ -125,13 +126,16 @@ def _read_once(config: TlsConfig) -> Credentials | None:
 async def conversation(address: str, *, timeout_s: float) -> AsyncIterator[Conversation]:
     """Connect to the one server at `address`."""
     host, port = parse_address(address)
+    credentials = _credentials()
     try:
         with anyio.fail_after(timeout_s):
-            plain = await anyio.connect_tcp(host, port)
-            stream, _ = await secure(plain, _credentials(), accepts=False)
+            stream: ByteStream = await anyio.connect_tcp(host, port)
+            if credentials is not None:
+                stream = secured = SecureStream(stream, Tls(credentials, accepts=False))
+                await secured.shake_hands()
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
-    except (OSError, RemoteProtocolError, anyio.BrokenResourceError) as error:
+    except (OSError, anyio.BrokenResourceError) as error:
         raise ConnectionLost(f"{address}: {cause_of(error)}") from None
     async with stream:
         talk = Conversation(address, stream, timeout_s)

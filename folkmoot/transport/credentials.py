@@ -11,17 +11,20 @@ is ANONYMOUS to this layer: only a listener that asks for it lets it in.
 
 The files are read again when they have changed, so certificates are renewed while all goes on.
 Where the new ones are no good the old ones stay, and the log says so.
+Sessions are never resumed: every connection is checked in full.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 import os
 import re
 import ssl
+import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 import attrs
 
@@ -37,6 +40,19 @@ NODE = "node/"
 _NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,99}"
 _SUBJECT = re.compile(rf"folkmoot://({_NAME})/((?:node|client)/{_NAME})")
 _HANDSHAKE_STEPS = 10
+_RETRY_S = 60.0
+_STRANGER = "the certificate is not signed by an authority in ca.crt"
+_WRONG_CERTIFICATE = {
+    **dict.fromkeys((7, 18, 19, 20, 21), _STRANGER),
+    26: "the certificate needs both extended key usages, serverAuth and clientAuth",
+}
+"""Plainer words than OpenSSL's, by its X509_V_ERR codes."""
+_WRONG_HANDSHAKE = {
+    "UNSUPPORTED_PROTOCOL": "the other side does not speak TLS 1.3",
+    "WRONG_VERSION_NUMBER": "the other side speaks plain text",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "the other side presented no certificate",
+    "KEY_VALUES_MISMATCH": "tls.key is not the key of tls.crt",
+}
 
 
 def check_name(name: str, what: str) -> None:
@@ -54,29 +70,66 @@ def subject_of(uris: Sequence[str]) -> tuple[str, str]:
     """
     found = _SUBJECT.fullmatch(uris[0]) if len(uris) == 1 else None
     if found is None:
+        named = ", ".join(map(repr, uris))[:200] or "nobody"
         raise RemoteProtocolError(
-            f"the certificate names {', '.join(uris)[:200] or 'nobody'}: it needs one URI, "
+            f"the certificate names {named}: it needs one URI, "
             "folkmoot://CLUSTER/node/NAME or .../client/NAME"
         )
     return found[1], found[2]
 
 
 @attrs.frozen
-class _Loaded:
+class Proof:
+    """Who the other side of a connection is, and what that rests on."""
+
+    subject: str
+    """Empty: it has presented no certificate."""
+    ends_at: float
+    """When its certificate or one of `authorities` expires, in Unix seconds."""
+    authorities: frozenset[bytes]
+    """Those that were trusted. Python does not tell which of them has signed."""
+
+
+@attrs.frozen
+class Trust:
     """What the files held when they were read."""
 
-    seen: tuple[tuple[int, int], ...]
-    """When each was written, and its size."""
     cluster: str
     subject: str
-    server: ssl.SSLContext
     client: ssl.SSLContext
+    server: ssl.SSLContext
     anonymous: ssl.SSLContext
     """Like `server`, but the other side need not present a certificate."""
+    authorities: frozenset[bytes]
+    authorities_end_at: tuple[float, ...]
+
+    def identify(self, connection: ssl.SSLObject) -> Proof:
+        """Return who the other side of a finished handshake is.
+
+        Raises RemoteProtocolError for a certificate that names nobody of this cluster, or for one
+        of a client where this process has connected: there it asked for a server.
+        """
+        certificate = connection.getpeercert()
+        if certificate is None and connection.context is self.anonymous:
+            return Proof("", math.inf, frozenset())
+        cluster, subject = subject_of(_uris(certificate))
+        if cluster != self.cluster:
+            raise RemoteProtocolError(
+                f"the certificate is of {subject} of the cluster {cluster!r}, and this is "
+                f"{self.cluster!r}"
+            )
+        if not (connection.server_side or subject.startswith(NODE)):
+            raise RemoteProtocolError(f"the certificate is of {subject}, which is no server")
+        now = _now()
+        ends = [_end_of(certificate), *(at for at in self.authorities_end_at if at > now)]
+        return Proof(subject, min(ends), self.authorities)
 
 
 class Credentials:
-    """The certificates of one process."""
+    """The certificates of one process.
+
+    - `cluster` and `subject` never change.
+    """
 
     def __init__(self, directory: str | os.PathLike[str], *, anonymous_in: str = "") -> None:
         """Read them. Raises ConfigError where they are missing, or do not fit together.
@@ -84,119 +137,108 @@ class Credentials:
         `anonymous_in` is the cluster of a client that presents no certificate.
         """
         self._anonymous_in = anonymous_in
-        self._directory = Path(directory)
-        self._loaded = self._read()
-        self._refused = self._loaded.seen
-        """What was seen of files that were no good."""
+        self._directory = Path(directory).absolute()  # the program may change its directory
+        names = (AUTHORITY,) if anonymous_in else (AUTHORITY, CERTIFICATE, KEY)
+        self._files = [self._directory / name for name in names]
+        self._seen = self._look()
+        self._trust = self._read()
+        self._retry_at = math.inf
+        """When to try files again that were no good: they may just not have been valid yet."""
 
     @property
     def cluster(self) -> str:
         """The cluster's name, as certificates and tokens have it."""
-        return self._loaded.cluster
+        return self._trust.cluster
 
     @property
     def subject(self) -> str:
         """Who this process is: "node/1"; empty without a certificate."""
-        return self._loaded.subject
+        return self._trust.subject
 
-    def context(self, *, accepts: bool, anonymous: bool = False) -> ssl.SSLContext:
-        """Return the context for a connection that this process accepts, or makes."""
-        self._look()
-        if accepts and anonymous:
-            return self._loaded.anonymous
-        return self._loaded.server if accepts else self._loaded.client
-
-    def identify(self, connection: ssl.SSLObject | None, *, accepts: bool) -> str:
-        """Return who the other side has proved to be. Raises RemoteProtocolError for a certificate
-        that names nobody of this cluster, or for one of a client where this process has connected:
-        there it asked for a server.
-        """
-        certificate = None if connection is None else connection.getpeercert()
-        if accepts and connection is not None and certificate is None:
-            return ""  # where one is required, the handshake has failed
-        cluster, subject = subject_of(_uris(certificate))
-        if cluster != self._loaded.cluster:
-            raise RemoteProtocolError(
-                f"the certificate is of {subject} of the cluster {cluster!r}, and this is "
-                f"{self._loaded.cluster!r}"
-            )
-        if not (accepts or subject.startswith(NODE)):
-            raise RemoteProtocolError(f"the certificate is of {subject}, which is no server")
-        return subject
-
-    def _look(self) -> None:
-        """Read the files again if they have changed."""
-        seen = self._seen()
-        if seen in (self._loaded.seen, self._refused):
-            return
-        try:
-            self._loaded = self._read()
-            logger.info("the certificates in %s were read again", self._directory)
-        except ConfigError as error:
-            self._refused = seen
-            logger.error("%s; those that were read before stay in use", error)
-
-    def _seen(self) -> tuple[tuple[int, int], ...]:
-        found = []
-        for name in (AUTHORITY, CERTIFICATE, KEY):
+    def current(self) -> Trust:
+        """Return what is in use, after reading the files again if they have changed."""
+        seen, now = self._look(), time.monotonic()
+        if seen != self._seen or now >= self._retry_at:
+            self._seen, self._retry_at = seen, now + _RETRY_S
             try:
-                status = (self._directory / name).stat()
-                found.append((status.st_mtime_ns, status.st_size))
-            except OSError:
-                found.append((0, 0))
-        return tuple(found)
+                self._trust, self._retry_at = self._renewed(), math.inf
+                logger.info("the certificates in %s were read again", self._directory)
+            except ConfigError as error:
+                logger.error("%s; those that were read before stay in use", error)
+        return self._trust
 
-    def _read(self) -> _Loaded:
-        seen = self._seen()
+    def lapse_of(self, proof: Proof) -> str:
+        """Say why a proof holds no longer; empty while it does."""
+        if _now() >= proof.ends_at:
+            return f"the certificate of {proof.subject}, or an authority, has expired"
+        if not proof.authorities <= self._trust.authorities:
+            return f"an authority was removed from {AUTHORITY}"
+        return ""
+
+    def _look(self) -> list[tuple[int, ...]]:
+        found: list[tuple[int, ...]] = []
+        for path in self._files:
+            try:
+                status = path.stat()
+                found.append((status.st_ino, status.st_ctime_ns, status.st_size))
+            except OSError:
+                found.append(())
+        return found
+
+    def _renewed(self) -> Trust:
+        new = self._read()
+        if (new.cluster, new.subject) != (self.cluster, self.subject):
+            raise ConfigError(
+                f"the certificate in {self._directory} is now of {new.subject} of {new.cluster!r}, "
+                f"and this is {self.subject} of {self.cluster!r}: renew it under the same name"
+            )
+        return new
+
+    def _read(self) -> Trust:
         try:
-            server, client = self._new_context(accepts=True), self._new_context(accepts=False)
-            anonymous = self._new_context(accepts=True)
+            for path in self._files:
+                path.stat()  # OpenSSL does not say which one is missing
+            client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
+            server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
+            anonymous = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous.verify_mode = ssl.CERT_OPTIONAL  # one that is presented must be good
             cluster, subject = self._anonymous_in, ""
             if not self._anonymous_in:
-                cluster, subject = subject_of(_uris(_own_certificate(server, self._files)))
-        except FileNotFoundError:
-            missing = next(
-                name
-                for name in (AUTHORITY, CERTIFICATE, KEY)
-                if not (self._directory / name).exists()
-            )
+                cluster, subject = subject_of(_uris(_own_certificate(client, server)))
+        except FileNotFoundError as error:
             raise ConfigError(
-                f"there is no {self._directory / missing}: `folkmoot certs issue` makes what a "
-                "server or client needs"
+                f"there is no {error.filename}: `folkmoot certs issue` makes what a server or "
+                "client needs"
             ) from None
         except (OSError, ValueError, RemoteProtocolError) as error:
             raise ConfigError(
-                f"the certificates in {self._directory} cannot be used: {_why(error)}"
+                f"the certificates in {self._directory} cannot be used: {why(error)}"
             ) from error
-        return _Loaded(seen, cluster, subject, server, client, anonymous)
+        authorities = frozenset(server.get_ca_certs(binary_form=True))
+        ends = tuple(_end_of(one) for one in server.get_ca_certs())
+        return Trust(cluster, subject, client, server, anonymous, authorities, ends)
 
-    @property
-    def _files(self) -> tuple[Path, Path]:
-        return self._directory / CERTIFICATE, self._directory / KEY
-
-    def _new_context(self, *, accepts: bool) -> ssl.SSLContext:
-        kind = ssl.PROTOCOL_TLS_SERVER if accepts else ssl.PROTOCOL_TLS_CLIENT
-        context = ssl.SSLContext(kind)
+    def _new_context(self, side: int) -> ssl.SSLContext:
+        context = ssl.SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # the URI says who it is
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_verify_locations(self._directory / AUTHORITY)
+        if side == ssl.PROTOCOL_TLS_SERVER:
+            context.num_tickets = 0  # a resumed session would skip the check of the certificate
+        folder = self._directory
+        context.load_verify_locations(folder / AUTHORITY)
         if not self._anonymous_in:
-            context.load_cert_chain(*self._files)
+            # Without a password OpenSSL would ask the terminal for one, if the key is encrypted.
+            context.load_cert_chain(folder / CERTIFICATE, folder / KEY, password="")
         return context
 
 
-def _own_certificate(server: ssl.SSLContext, files: tuple[Path, Path]) -> object:
+def _own_certificate(client: ssl.SSLContext, server: ssl.SSLContext) -> object:
     """Return what one's own certificate says, by shaking hands with oneself. So it is also known
     whether the authority has signed it, and whether it is in force.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE  # the other side is looked at
-    context.load_cert_chain(*files)
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    near = context.wrap_bio(back, there)
+    near = client.wrap_bio(back, there)
     far = server.wrap_bio(there, back, server_side=True)
     for _ in range(_HANDSHAKE_STEPS):
         waiting = 0
@@ -207,7 +249,7 @@ def _own_certificate(server: ssl.SSLContext, files: tuple[Path, Path]) -> object
                 waiting += 1
         if not waiting:
             return far.getpeercert()
-    raise ssl.SSLError("no handshake with itself")
+    raise ValueError("no handshake with itself")
 
 
 def _uris(certificate: object) -> list[str]:
@@ -215,10 +257,22 @@ def _uris(certificate: object) -> list[str]:
     return [value for kind, value in names if kind == "URI"]
 
 
-def _why(error: Exception) -> str:
+def _end_of(certificate: Any) -> float:
+    return ssl.cert_time_to_seconds(certificate["notAfter"])
+
+
+def _now() -> float:
+    return time.time()  # noqa: TID251 - a certificate is in force by the time of day
+
+
+def why(error: Exception) -> str:
+    """Say in words what was wrong with a certificate or a handshake."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
-    return getattr(error, "strerror", None) or str(error)
+        return _WRONG_CERTIFICATE.get(error.verify_code, error.verify_message)
+    if isinstance(error, ssl.SSLError) and error.reason:
+        words = re.sub(r".*_ALERT_", "the other side refuses: ", error.reason)
+        return _WRONG_HANDSHAKE.get(error.reason, words.replace("_", " ").lower())
+    return getattr(error, "strerror", None) or Exception.__str__(error)
 
 
 def credentials_in(config: TlsConfig, *, of_server: bool = False) -> Credentials | None:

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import ssl
 from collections.abc import Callable
 from typing import cast
 
@@ -65,12 +64,6 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         else:
             self._on_made(self)
 
-    @property
-    def ssl_object(self) -> ssl.SSLObject | None:
-        """What knows the other side's certificate; None in plain text."""
-        found = None if self._transport is None else self._transport.get_extra_info("ssl_object")
-        return cast("ssl.SSLObject | None", found)
-
     def start_reading(self) -> None:
         """Begin, for a link that was handed out later than its connection was made."""
         if self._transport is not None:
@@ -112,7 +105,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
             self._flush_now()
         if not transport.is_closing():
             self.writes += 1
-            transport.write(data)
+            self._write(transport, data)
             self._room = self._full_bytes - transport.get_write_buffer_size()
             if self._room < 0:
                 self._check_room()
@@ -138,8 +131,11 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
             return
         data = self._take_pending()
         if not transport.is_closing():
-            transport.write(data)
+            self._write(transport, data)
             self._room = self._full_bytes - transport.get_write_buffer_size()
+
+    def _write(self, transport: asyncio.Transport, data: bytes) -> None:
+        transport.write(data)
 
     def _pause(self) -> None:
         if self._transport is not None and not self._transport.is_closing():

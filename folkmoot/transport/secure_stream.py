@@ -2,54 +2,63 @@
 
 from __future__ import annotations
 
-import ssl
-from typing import cast
-
 import anyio
-from anyio.abc import ByteStream, SocketStream
-from anyio.streams.tls import TLSAttribute, TLSStream
+from anyio.abc import ByteStream
 
-from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.transport.credentials import Credentials
+from folkmoot.transport.handshakes import CUT_SHORT
+from folkmoot.transport.tls import RECORD_BYTES, Tls
 
 
-class SecureStream(TLSStream):
-    """A stream that can say that no more comes, as a socket does."""
+class SecureStream(ByteStream):
+    """An encrypted stream. Where TLS fails it raises ConnectionError, with the reason."""
+
+    def __init__(self, stream: ByteStream, tls: Tls) -> None:
+        self._stream = stream
+        self._tls = tls
+        self._received = b""
+
+    async def shake_hands(self) -> None:
+        """Find out who is there. If that fails or is cancelled, the stream is closed."""
+        try:
+            data = b""
+            while True:
+                if answer := self._tls.shake(data):
+                    await self._stream.send(answer)
+                self._check()
+                if self._tls.proof is not None:
+                    break
+                data = await self._stream.receive(RECORD_BYTES)
+        except BaseException as error:
+            await anyio.aclose_forcefully(self._stream)
+            if isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
+                raise ConnectionError(CUT_SHORT) from error
+            raise
+        self._received = self._tls.decrypt(b"")  # what came with the end of the handshake
+
+    async def receive(self, max_bytes: int = 65536) -> bytes:
+        """Return the next bytes."""
+        while not self._received:
+            self._check()
+            if self._tls.has_ended:
+                raise anyio.EndOfStream
+            self._received = self._tls.decrypt(await self._stream.receive(max_bytes))
+        data, self._received = self._received[:max_bytes], self._received[max_bytes:]
+        return data
+
+    async def send(self, item: bytes) -> None:
+        """Send all of `item`."""
+        data = self._tls.encrypt(item)
+        self._check()
+        await self._stream.send(data)
 
     async def send_eof(self) -> None:
         """Send no more; what the other side sends still arrives."""
-        assert isinstance(self.transport_stream, SocketStream), "TLS is over a socket here"
-        await self.transport_stream.send_eof()
+        await self._stream.send_eof()
 
+    async def aclose(self) -> None:
+        """Close the connection."""
+        await self._stream.aclose()
 
-async def secure(
-    stream: SocketStream, credentials: Credentials | None, *, accepts: bool, anonymous: bool = False
-) -> tuple[ByteStream, str | None]:
-    """Shake hands; return what to go on with, and who is there. Without credentials: plain text.
-
-    Raises RemoteProtocolError for a certificate that may not be there; the stream is closed then.
-    """
-    if credentials is None:
-        return stream, None
-    try:
-        secured = await SecureStream.wrap(
-            stream,
-            server_side=accepts,
-            ssl_context=credentials.context(accepts=accepts, anonymous=anonymous),
-            standard_compatible=False,
-        )
-        found = cast("ssl.SSLObject", secured.extra_attributes[TLSAttribute.ssl_object]())
-        return secured, credentials.identify(found, accepts=accepts)
-    except ssl.SSLError as error:
-        await anyio.aclose_forcefully(stream)
-        raise RemoteProtocolError(f"no TLS: {why(error)}") from error
-    except BaseException:
-        await anyio.aclose_forcefully(stream)
-        raise
-
-
-def why(error: ssl.SSLError) -> str:
-    """Say in words what was wrong."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
-    return (error.reason or str(error)).replace("_", " ").lower()
+    def _check(self) -> None:
+        if self._tls.failure:
+            raise ConnectionError(self._tls.failure)

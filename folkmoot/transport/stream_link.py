@@ -1,4 +1,4 @@
-"""The link over an anyio byte stream: trio, TLS, and wherever else there is no Protocol.
+"""The link over an anyio byte stream: trio, and wherever else there is no Protocol.
 
 One task reads and one writes; both live in the transport's task group. The writer takes whatever
 was sent since its last write, so sends are joined just as on the other link.

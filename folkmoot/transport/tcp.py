@@ -15,8 +15,8 @@ bulk, and where many wait, those whose other side has left already are let go be
 anything: else a server that is behind would serve only those who have lost patience.
 
 With `credentials` all links are encrypted, both sides prove who they are, and links have an
-`identity`. Handshakes are bounded in time and number: of those who only begin one, the oldest gives
-way.
+`identity`. Handshakes are bounded (`handshakes.py`), and a link is closed when what its identity
+rests on has lapsed.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ import logging
 import math
 import os
 import socket
-import ssl
 import sys
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
-from folkmoot.core.errors import ConfigError, ConnectionLost, RemoteProtocolError
+from folkmoot.core.errors import ConfigError, ConnectionLost
 from folkmoot.transport.address import (
     cause_of,
     os_error_of,
@@ -46,8 +46,9 @@ from folkmoot.transport.address import (
 )
 from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
-from folkmoot.transport.credentials import Credentials
+from folkmoot.transport.credentials import Credentials, Proof
 from folkmoot.transport.descriptors import is_one_of_the_last, room_for_links
+from folkmoot.transport.handshakes import Handshakes
 from folkmoot.transport.link import (
     CLOSE_TIMEOUT_S,
     SEND_BUFFER_BYTES_MAX,
@@ -57,9 +58,11 @@ from folkmoot.transport.link import (
     Receiver,
 )
 from folkmoot.transport.protocol_link import ProtocolLink
-from folkmoot.transport.secure_stream import secure, why
+from folkmoot.transport.secure_link import SecureLink
+from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.socket_options import set_options
 from folkmoot.transport.stream_link import StreamLink
+from folkmoot.transport.tls import Tls
 
 logger = logging.getLogger("folkmoot.transport")
 
@@ -75,9 +78,8 @@ net.core.somaxconn, 4096). One beyond it is told nothing, and its side tries aga
 """
 ACCEPTED_MAX = 64
 """So many are accepted in one turn of the event loop: some 5 ms."""
-HANDSHAKES_MAX = 1000
-HANDSHAKE_TIMEOUT_S = 5.0
-"""Of TLS, with connections that others have made."""
+REVIEW_S = 1.0
+"""How often the files of certificates, and the proofs of all links, are looked at."""
 _CLOSE_WAIT = 8
 """The state, in Linux's TCP_INFO, of a connection whose other side sends no more."""
 _RECEIVE_BYTES = 256 << 10
@@ -111,10 +113,15 @@ class TcpTransport(BaseTransport):
         )
         self.silence_max_s = silence_max_s
         self.credentials = credentials
-        self.handshakes: dict[anyio.CancelScope, None] = {}
-        """Those with accepted connections that are under way, the oldest first."""
+        self._proofs: dict[BaseLink, Proof] = {}
         self._streams = streams
         self.receive_buffer = memoryview(bytearray(_RECEIVE_BYTES))
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        if self.credentials is not None:
+            self.start_soon(self._review, self.credentials)
+        return self
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
         """Connect to `address` (see Transport.connect). Names are resolved at every attempt."""
@@ -124,9 +131,7 @@ class TcpTransport(BaseTransport):
             if self._uses_streams():
                 return await self._connect_stream(host, port, receiver, frame_bytes_max)
             return await self._connect_protocol(host, port, receiver, frame_bytes_max)
-        except ssl.SSLError as error:
-            raise ConnectionLost(f"cannot connect to {address}: no TLS: {why(error)}") from error
-        except (*_UNREACHABLE, RemoteProtocolError) as error:
+        except _UNREACHABLE as error:
             raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error
 
     async def listen(
@@ -153,26 +158,33 @@ class TcpTransport(BaseTransport):
         tasks.start_soon(listener.run)
         return listener
 
-    async def shake_hands(self, make: Callable[[], Awaitable[object]], address: str) -> None:
-        """Let an accepted connection prove who is there, within bounds."""
-        if len(self.handshakes) >= HANDSHAKES_MAX:
-            next(iter(self.handshakes)).cancel()
-        with anyio.move_on_after(HANDSHAKE_TIMEOUT_S) as scope:
-            self.handshakes[scope] = None
-            try:
-                await make()
-            except ssl.SSLError as error:
-                logger.info("a connection to %s was refused: no TLS: %s", address, why(error))
-            except (OSError, anyio.BrokenResourceError, anyio.EndOfStream) as error:
-                logger.info("a connection to %s failed: %s", address, cause_of(error))
-            except RemoteProtocolError as error:
-                logger.warning("a connection to %s was refused: %s", address, error)
-            finally:
-                self.handshakes.pop(scope, None)
+    def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
+        """Start a task that ends with the transport."""
+        self._running().start_soon(function, *args)
 
-    def start_handshake(self, make: Callable[[], Awaitable[object]], address: str) -> None:
-        """Begin that in a task of its own."""
-        self._running().start_soon(self.shake_hands, make, address)
+    def identify(self, link: BaseLink, tls: Tls | None) -> None:
+        """Give a link that is about to be handed out its identity, for as long as that holds."""
+        if tls is not None:
+            assert tls.proof is not None, f"{link} has not finished its handshake"
+            link.identity, self._proofs[link] = tls.proof.subject, tls.proof
+
+    def discard(self, link: BaseLink) -> None:
+        """Let go of a link that was reported closed."""
+        self._proofs.pop(link, None)
+        super().discard(link)
+
+    async def _review(self, credentials: Credentials) -> None:
+        """Close the links whose proofs have lapsed. With a good certificate they come back."""
+        while True:
+            await anyio.sleep(REVIEW_S)
+            credentials.current()
+            closed: Counter[str] = Counter()
+            for link, proof in self._proofs.items():
+                if not link.closed and (reason := credentials.lapse_of(proof)):
+                    link.close(reason)
+                    closed[reason] += 1
+            for reason, count in closed.items():
+                logger.warning("%s; connections closed: %d", reason, count)
 
     def start(self, link: StreamLink) -> None:
         """Give a link that was handed out its tasks."""
@@ -193,21 +205,14 @@ class TcpTransport(BaseTransport):
     async def _connect_protocol(
         self, host: str, port: int, receiver: Receiver, frame_bytes_max: int
     ) -> Link:
-        loop, credentials = asyncio.get_running_loop(), self.credentials
-        # Under TLS some event loops return another protocol than the one that was made.
-        link = ProtocolLink(self, self.receive_buffer, frame_bytes_max, self.silence_max_s)
-        await loop.create_connection(
-            lambda: link,
-            host,
-            port,
-            ssl=None if credentials is None else credentials.context(accepts=False),
-        )
-        if credentials is not None:
-            try:
-                link.identity = credentials.identify(link.ssl_object, accepts=False)
-            except RemoteProtocolError as error:
-                link.abort(str(error))
-                raise
+        loop = asyncio.get_running_loop()
+        tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
+        parts = self, self.receive_buffer, frame_bytes_max, self.silence_max_s
+        link = ProtocolLink(*parts) if tls is None else SecureLink(*parts, tls)
+        await loop.create_connection(lambda: link, host, port)
+        if isinstance(link, SecureLink):
+            await link.shake_hands()
+        self.identify(link, tls)
         # Nothing was read so far, and nothing is until the caller's task awaits again.
         self._refuse_if_closing(link)
         link.hand_out(receiver)
@@ -219,9 +224,12 @@ class TcpTransport(BaseTransport):
     ) -> Link:
         plain = await anyio.connect_tcp(host, port)
         remote = await _prepare(plain, self.silence_max_s)
-        stream, identity = await secure(plain, self.credentials, accepts=False)
+        tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
+        stream = plain if tls is None else SecureStream(plain, tls)
+        if isinstance(stream, SecureStream):
+            await stream.shake_hands()
         link = StreamLink(self, stream, remote, frame_bytes_max)
-        link.identity = identity
+        self.identify(link, tls)
         if self._closing:
             await anyio.aclose_forcefully(stream)
         self._refuse_if_closing(link)
@@ -252,6 +260,7 @@ class _TcpListener(abc.ABC):
         self._frame_bytes_max = frame_bytes_max
         self._scope = anyio.CancelScope()
         self._stopped = anyio.Event()
+        self._handshakes = Handshakes(self.address)
 
     async def aclose(self) -> None:
         self._scope.cancel()
@@ -289,6 +298,11 @@ class _TcpListener(abc.ABC):
                     )
                 await anyio.sleep(_EXHAUSTED_PAUSE_S)
 
+    def _new_tls(self) -> Tls:
+        credentials = self._owner.credentials
+        assert credentials is not None, "there is nobody to prove anything to"
+        return Tls(credentials, accepts=True, anonymous=self.anonymous)
+
     @abc.abstractmethod
     async def _accept(self) -> None:
         """Accept one connection and hand it out."""
@@ -311,7 +325,9 @@ class _ProtocolListener(_TcpListener):
         accepted, failure = self._take_waiting(first)
         if self._owner.credentials is not None:
             for sock in accepted:
-                self._owner.start_handshake(partial(self._secure, sock), self.address)
+                shake = partial(self._secure, sock)
+                self._owner.start_soon(self._handshakes.run, shake, _remote_of(sock))
+            await anyio.lowlevel.checkpoint()  # these are counted before more are accepted
             if failure is not None:
                 raise failure
             return
@@ -327,23 +343,17 @@ class _ProtocolListener(_TcpListener):
 
     async def _secure(self, sock: socket.socket) -> None:
         """Shake hands with a connection, and hand it out."""
-        credentials, owner = self._owner.credentials, self._owner
-        assert credentials is not None, "there is nobody to prove anything to"
-        link = ProtocolLink(owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s)
+        owner, tls = self._owner, self._new_tls()
+        parts = owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s
+        link = SecureLink(*parts, tls)
         try:
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: link,
-                sock,
-                ssl=credentials.context(accepts=True, anonymous=self.anonymous),
-            )
+            with anyio.CancelScope(shield=True):  # for one turn, until the link owns the socket
+                await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
         except BaseException:
             sock.close()
             raise
-        try:
-            link.identity = credentials.identify(link.ssl_object, accepts=True)
-        except RemoteProtocolError as error:
-            link.abort(str(error))
-            raise
+        await link.shake_hands()
+        owner.identify(link, tls)
         if owner.accept(link, self._on_link, self.address):
             link.start_reading()
 
@@ -377,6 +387,13 @@ class _ProtocolListener(_TcpListener):
         self._owner.accept(link, self._on_link, self.address)
 
 
+def _remote_of(sock: socket.socket) -> str:
+    try:
+        return printable(sock.getpeername())
+    except OSError:
+        return printable(None)  # it has been reset already
+
+
 def _still_there(accepted: list[socket.socket]) -> list[socket.socket]:
     """Close those whose other side has closed already, where the system tells."""
     if sys.platform != "linux":
@@ -402,18 +419,20 @@ class _StreamListener(_TcpListener):
         if self._owner.credentials is None:
             self._hand_out(stream, remote, None)
         else:
-            self._owner.start_handshake(partial(self._secure, stream, remote), self.address)
+            self._owner.start_soon(
+                self._handshakes.run, partial(self._secure, stream, remote), remote
+            )
 
     async def _secure(self, stream: SocketStream, remote: str) -> None:
         """Shake hands with a connection, and hand it out."""
-        secured, identity = await secure(
-            stream, self._owner.credentials, accepts=True, anonymous=self.anonymous
-        )
-        self._hand_out(secured, remote, identity)
+        tls = self._new_tls()
+        secured = SecureStream(stream, tls)
+        await secured.shake_hands()
+        self._hand_out(secured, remote, tls)
 
-    def _hand_out(self, stream: ByteStream, remote: str, identity: str | None) -> None:
+    def _hand_out(self, stream: ByteStream, remote: str, tls: Tls | None) -> None:
         link = StreamLink(self._owner, stream, remote, self._frame_bytes_max)
-        link.identity = identity
+        self._owner.identify(link, tls)
         self._owner.accept(link, self._on_link, self.address)
         self._owner.start(link)  # also when it was not accepted: `run` closes the stream
 

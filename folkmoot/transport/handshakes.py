@@ -1,0 +1,89 @@
+"""The TLS handshakes of one listener: bounded in time and number, and logged when they fail.
+
+Each listener has its own, so a flood at the clients' address keeps no member out.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections import Counter
+from collections.abc import Awaitable, Callable
+
+import anyio
+
+from folkmoot.transport.address import cause_of, origin_of
+
+logger = logging.getLogger("folkmoot.transport")
+
+HANDSHAKES_MAX = 512
+"""Under way at a time; beyond it the oldest of the origin that has most gives way. Each takes about
+50 KiB, and about 250 KiB if it claims to send the largest message that OpenSSL takes.
+"""
+HANDSHAKE_TIMEOUT_S = 5.0
+LINES_S, LINES_MAX, LINES_PER_REASON_MAX = 60.0, 30, 3
+"""In so long, so many refusals are logged, and so many for one reason; the rest are counted."""
+CUT_SHORT = "the other side closed the connection during the TLS handshake"
+
+
+class Handshakes:
+    """Those that are under way at one address.
+
+    - `_count` is the number of scopes in `_by_origin`, and at most HANDSHAKES_MAX.
+    """
+
+    def __init__(self, address: str) -> None:
+        self._address = address
+        self._by_origin: dict[str, dict[anyio.CancelScope, None]] = {}
+        self._count = 0
+        self._lines: Counter[str] = Counter()
+        self._lines_since = -math.inf
+        self._unlogged = 0
+
+    async def run(self, shake: Callable[[], Awaitable[None]], remote: str) -> None:
+        """Run one handshake, which closes its connection if it raises or is cancelled."""
+        if self._count >= HANDSHAKES_MAX:
+            crowded, scopes = max(self._by_origin.items(), key=lambda item: len(item[1]))
+            oldest = next(iter(scopes))
+            self._remove(crowded, oldest)
+            oldest.cancel()
+        origin = origin_of(remote)
+        scope = anyio.move_on_after(HANDSHAKE_TIMEOUT_S)
+        self._by_origin.setdefault(origin, {})[scope] = None
+        self._count += 1
+        try:
+            with scope:
+                await shake()
+        except OSError as error:
+            self._log(remote, cause_of(error))
+        finally:
+            gave_way = not self._remove(origin, scope)
+        if scope.cancelled_caught and gave_way:
+            self._log(remote, f"{HANDSHAKES_MAX} TLS handshakes are under way, the limit")
+        elif scope.cancelled_caught:
+            self._log(remote, f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s")
+
+    def _remove(self, origin: str, scope: anyio.CancelScope) -> bool:
+        """Forget a handshake; return whether it was still counted."""
+        scopes = self._by_origin.get(origin, {})
+        if scope not in scopes:
+            return False
+        del scopes[scope]
+        self._count -= 1
+        if not scopes:
+            del self._by_origin[origin]
+        return True
+
+    def _log(self, remote: str, reason: str) -> None:
+        now = anyio.current_time()
+        if now >= self._lines_since + LINES_S:
+            self._lines.clear()
+            self._lines_since = now
+        if self._lines[reason] >= LINES_PER_REASON_MAX or self._lines.total() >= LINES_MAX:
+            self._unlogged += 1
+            return
+        self._lines[reason] += 1
+        more = f" ({self._unlogged} earlier refusals were not logged)" if self._unlogged else ""
+        self._unlogged = 0
+        level = logging.INFO if reason == CUT_SHORT else logging.WARNING  # as a health check does
+        logger.log(level, "refused %s at %s: %s%s", remote, self._address, reason, more)

@@ -1,0 +1,82 @@
+"""TLS for asyncio and uvloop: the link of `protocol_link.py`, with `tls.py` before its socket."""
+
+from __future__ import annotations
+
+import asyncio
+
+from folkmoot.transport.base import BaseTransport
+from folkmoot.transport.handshakes import CUT_SHORT
+from folkmoot.transport.protocol_link import ProtocolLink
+from folkmoot.transport.tls import RECORD_BYTES, Tls
+
+
+class SecureLink(ProtocolLink):
+    """One encrypted socket. Between the end of its handshake and `start_reading` it is not read."""
+
+    def __init__(
+        self,
+        owner: BaseTransport,
+        buffer: memoryview,
+        frame_bytes_max: int,
+        silence_max_s: float | None,
+        tls: Tls,
+    ) -> None:
+        super().__init__(owner, buffer, frame_bytes_max, silence_max_s, lambda link: None)
+        self._tls = tls
+        self._shaken = asyncio.Event()
+
+    async def shake_hands(self) -> None:
+        """Find out who is there. If that raises ConnectionError or is cancelled, it closes."""
+        try:
+            self._shake(b"")
+            await self._shaken.wait()
+            if self.closed or self._tls.proof is None:
+                raise ConnectionError(self._tls.failure or CUT_SHORT)
+        except BaseException:
+            self.abort("no handshake")
+            raise
+
+    def start_reading(self) -> None:
+        """Begin, with what came behind the handshake."""
+        self._loop.call_soon(self._begin)
+
+    def _begin(self) -> None:
+        self.buffer_updated(0)
+        if not self.is_paused:
+            self._resume()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        """Say where to receive into (called by the event loop): of a stranger, little at a time."""
+        return self._buffer[:RECORD_BYTES] if self._tls.proof is None else self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        """Take what was received (called by the event loop)."""
+        tls = self._tls
+        if tls.proof is None:
+            self._shake(self._buffer[:nbytes])
+            return
+        if data := tls.decrypt(self._buffer[:nbytes]):
+            self._deliver(data)
+        if tls.failure:
+            self.abort(f"connection lost: {tls.failure}")
+        elif tls.has_ended:
+            self._peer_ended()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """End (called by the event loop, once)."""
+        self._shaken.set()
+        super().connection_lost(exc)
+
+    def _shake(self, data: bytes | memoryview) -> None:
+        transport = self._transport
+        if self._shaken.is_set() or transport is None or transport.is_closing():
+            return
+        transport.write(self._tls.shake(data))
+        if self._tls.proof is not None or self._tls.failure:
+            self._pause()
+            self._shaken.set()
+
+    def _write(self, transport: asyncio.Transport, data: bytes) -> None:
+        transport.write(self._tls.encrypt(data))
+        if self._tls.failure:
+            self.abort(f"connection lost: {self._tls.failure}")

@@ -1,0 +1,83 @@
+"""TLS on one connection: bytes in, bytes out. Driven by `secure_link.py` and `secure_stream.py`.
+
+The TLS of asyncio and uvloop is not used: it takes 256 KiB for each connection before the other
+side has said a word, and cannot end one direction alone. This way all event loops behave alike.
+"""
+
+from __future__ import annotations
+
+import ssl
+
+from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.transport.credentials import Credentials, Proof, why
+
+RECORD_BYTES = 16 << 10
+"""The most that one record of TLS carries."""
+HANDSHAKE_BYTES_MAX = 32 << 10
+"""A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
+_PIECE_BYTES = 64 << 10
+"""Data passes in pieces, because OpenSSL's buffers never shrink."""
+
+
+class Tls:
+    """One side of a connection. Its methods do not raise: see `failure`.
+
+    - Nothing is encrypted or decrypted before there is a `proof`.
+    """
+
+    def __init__(self, credentials: Credentials, *, accepts: bool, anonymous: bool = False) -> None:
+        """`anonymous`: the side that is accepted need not present a certificate."""
+        self.proof: Proof | None = None
+        """Who the other side is, once the handshake has succeeded."""
+        self.failure = ""
+        """Why the connection must be closed."""
+        self.has_ended = False
+        """The other side has said that no more comes."""
+        self._trust = trust = credentials.current()
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = (trust.anonymous if anonymous else trust.server) if accepts else trust.client
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=accepts)
+        self._handshake_bytes = 0
+
+    def shake(self, data: bytes | memoryview) -> bytes:
+        """Go on with the handshake; return what to send, which after a failure says why."""
+        self._handshake_bytes += self._incoming.write(data)
+        try:
+            self._ssl.do_handshake()
+            self.proof = self._trust.identify(self._ssl)
+        except ssl.SSLWantReadError:
+            if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
+                self.failure = f"TLS: a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"
+        except (ssl.SSLError, ValueError, RemoteProtocolError) as error:
+            self.failure = f"TLS: {why(error)}"
+        return self._outgoing.read()
+
+    def encrypt(self, data: bytes) -> bytes:
+        """Return what to send for `data`."""
+        if len(data) > _PIECE_BYTES:
+            starts = range(0, len(data), _PIECE_BYTES)
+            return b"".join([self.encrypt(data[at : at + _PIECE_BYTES]) for at in starts])
+        try:
+            self._ssl.write(data)
+        except ssl.SSLError as error:
+            self.failure = self.failure or f"TLS: {why(error)}"
+        return self._outgoing.read()
+
+    def decrypt(self, data: bytes | memoryview) -> bytes:
+        """Return the contents of all records that are complete with `data`."""
+        if len(data) > _PIECE_BYTES:
+            starts = range(0, len(data), _PIECE_BYTES)
+            return b"".join([self.decrypt(data[at : at + _PIECE_BYTES]) for at in starts])
+        if self.failure or self.has_ended:
+            return b""
+        incoming, parts = self._incoming, []
+        incoming.write(data)
+        try:
+            while incoming.pending and not self.has_ended:  # a read takes one whole record
+                parts.append(part := self._ssl.read(RECORD_BYTES))
+                self.has_ended = not part
+        except ssl.SSLWantReadError:
+            pass  # the rest of the record comes later
+        except ssl.SSLError as error:
+            self.failure = f"TLS: {why(error)}"
+        return b"".join(parts)
