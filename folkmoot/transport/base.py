@@ -75,6 +75,11 @@ class BaseTransport:
         return 1 << 31
 
     @property
+    def identity(self) -> str | None:
+        """Who this side proves to be (see Link.identity)."""
+        return None
+
+    @property
     def can_write_at_once(self) -> bool:
         """Whether links write what is sent before `send` returns, if they are told to."""
         return False

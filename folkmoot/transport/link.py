@@ -160,6 +160,10 @@ class Transport(Protocol):
         """Return how many more links there is room for now, leaving some to others."""
 
     @property
+    def identity(self) -> str | None:
+        """Who this side proves to be (see Link.identity)."""
+
+    @property
     def can_write_at_once(self) -> bool:
         """Whether `Link.immediate` has an effect here."""
 

@@ -195,6 +195,11 @@ class TcpTransport(BaseTransport):
         return room_for_links()
 
     @property
+    def identity(self) -> str | None:
+        """Who this side proves to be (see Link.identity)."""
+        return None if self.credentials is None else self.credentials.subject
+
+    @property
     def can_write_at_once(self) -> bool:
         """Whether links write what is sent before `send` returns, if they are told to."""
         return not self._uses_streams()

@@ -100,6 +100,12 @@ class Elections:
         self._heard_leader = self._state.now
         self._deadline = self._state.now + self._draw()
 
+    def is_led(self, now: float) -> bool:
+        """Whether this server leads, or has heard a leader within an election timeout."""
+        state = self._state
+        timeout_s = state.config.election_timeout_s
+        return state.role is Role.LEADER or now < self._heard_leader + timeout_s
+
     def _draw(self) -> float:
         """Return a timeout; two servers differ even where their generators do not (bug A12)."""
         state = self._state
@@ -156,14 +162,12 @@ class Elections:
     def refusal(self, request: VoteRequest) -> str:
         """Return why `request` is refused whatever its term, or "" when it must be considered."""
         state = self._state
-        timeout_s = state.config.election_timeout_s
         if request.term < state.term:
             return "old term"
         if state.now < self._silent_until:
             return "restarted"  # bug C7
         # §4.2.3, except for §3.10. A leader is its own sign of life; check-quorum ends that.
-        is_led = state.role is Role.LEADER or state.now < self._heard_leader + timeout_s
-        if is_led and not request.transfer:
+        if self.is_led(state.now) and not request.transfer:
             return "leader is alive"
         return ""
 

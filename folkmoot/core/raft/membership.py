@@ -27,7 +27,7 @@ can find every other, but no arithmetic looks at them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -72,6 +72,8 @@ class MemberInfo:
     """Where it is, as its operator calls that."""
     is_drained: bool = False
     """It is to be stopped: it leads only where no other can."""
+    certificate: str = ""
+    """Whose certificate it has, "node/NAME": no other speaks for it. Empty: none is known."""
 
     def __attrs_post_init__(self) -> None:
         """Raise ValueError for what `decode` would refuse: nobody could start on such a log."""
@@ -86,6 +88,8 @@ class MemberInfo:
 
     def saying(self, told: MemberInfo) -> MemberInfo:
         """Return this member with what it says of itself now; the rest the cluster has decided."""
+        if self.certificate and told.certificate not in ("", self.certificate):
+            return self  # another has said that, before this member's certificate was known
         return evolve(told, **{name: getattr(self, name) for name in _DECIDED})
 
     def encode(self) -> list[object]:
@@ -132,6 +136,8 @@ class Configuration:
     members: Mapping[NodeId, MemberInfo] = attrs.field(factory=dict)
     last_id: int = 0
     """The highest id that any member has had: none is given twice."""
+    former: Mapping[NodeId, str] = attrs.field(factory=dict)
+    """The certificates of members that have left, in that order; the last MEMBERS_MAX are kept."""
     levels: Levels = attrs.field(factory=dict)
     """What all members know (core/levels.py). It never falls."""
     index: int = 0
@@ -171,6 +177,26 @@ class Configuration:
         is_known = bool(self.everyone)  # who waits to be added knows nothing
         return is_known and node_id not in self.members and node_id <= self.last_id
 
+    def certificate_of(self, node_id: NodeId) -> str:
+        """Return the certificate that a member has, or had when it left; empty: none is known."""
+        known = self.members.get(node_id)
+        return self.former.get(node_id, "") if known is None else known.certificate
+
+    def is_retired(self, certificate: str) -> bool:
+        """Return whether only members that have left had this certificate."""
+        return certificate in self.former.values() and all(
+            one.certificate != certificate for one in self.members.values()
+        )
+
+    def _former(self, staying: Container[NodeId]) -> dict[NodeId, str]:
+        """Return `former` with those that leave. A newcomer that is given up may try again."""
+        leaving = [
+            (node_id, one.certificate)
+            for node_id, one in sorted(self.members.items())
+            if node_id not in staying and one.certificate and not one.is_new
+        ]
+        return dict([*self.former.items(), *leaving][-MEMBERS_MAX:])
+
     def may_lead(self, node_id: NodeId) -> bool:
         """Return whether `node_id` may campaign: a voter that keeps machines."""
         return self.is_voter(node_id) and node_id not in self.witnesses
@@ -196,6 +222,7 @@ class Configuration:
             text = f"members {sorted(turned)} would become or cease to be witnesses while they vote"
             raise UsageError(f"{text}: make them learners first")
         last_id, levels = max(self.last_id, target.last_id), higher(self.levels, target.levels)
+        target = evolve(target, former=self._former(self.voters | target.members.keys()))
         if target.voters == self.voters:
             return evolve(target, last_id=last_id, levels=levels)
         staying = {i: address for i, address in self.members.items() if i in self.voters}
@@ -221,6 +248,7 @@ class Configuration:
             learners=learners,
             witnesses=self.witnesses & self.voters,
             members={i: m for i, m in self.members.items() if i in self.voters | learners},
+            former=self._former(self.voters | learners),
         )
 
     def encode(self) -> dict[str, object]:
@@ -230,6 +258,8 @@ class Configuration:
             data["demoted"] = sorted(self.demoted)
         if self.last_id > max(self.members, default=0):
             data["last_id"] = self.last_id
+        if self.former:
+            data["former"] = [list(one) for one in self.former.items()]
         if self.levels:
             data["levels"] = dict(sorted(self.levels.items()))
         data["members"] = [[i, *self.members[i].encode()] for i in sorted(self.members)]
@@ -249,7 +279,8 @@ class Configuration:
             sets = {name: frozenset(_node_ids(data[name])) for name in names}
             members = {_node_id(i): MemberInfo.decode(*info) for i, *info in data["members"]}
             last_id = _node_id(data["last_id"]) if "last_id" in data else 0
-            more = data.keys() - {*names, "members", "last_id", "levels"}
+            former = {_node_id(i): _text(name) for i, name in data.get("former", ())}
+            more = data.keys() - {*names, "members", "last_id", "former", "levels"}
             if more or len(members) > MEMBERS_MAX:
                 raise ValueError(f"unknown fields {sorted(more)}, {len(members)} members")
             if (sets["voters"] | sets["outgoing"]) & sets["learners"]:
@@ -260,7 +291,9 @@ class Configuration:
                 raise ValueError("a member that is demoted, and is no voter that is being left")
         except (KeyError, TypeError, ValueError) as error:
             raise RemoteProtocolError(f"configuration of entry {index}: {error}") from error
-        return cls(**sets, members=members, last_id=last_id, levels=levels, index=index)
+        return cls(
+            **sets, members=members, last_id=last_id, former=former, levels=levels, index=index
+        )
 
     def to_payload(self) -> bytes:
         """Return the payload of a CONFIGURATION group."""

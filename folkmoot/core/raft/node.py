@@ -116,6 +116,10 @@ class Raft(RaftQueries):
 
     # -- asking by the clock -------------------------------------------------------------------
 
+    def is_led(self, now: float) -> bool:
+        """Whether this server leads, or has heard a leader within an election timeout."""
+        return self._election.is_led(now)
+
     def leader_time(self, now: float) -> int:
         """Return the log time that an entry proposed now would get, in ms. Raises NotLeader."""
         self._advance(now)

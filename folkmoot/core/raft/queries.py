@@ -81,6 +81,12 @@ class RaftQueries:
         return self.state.configuration
 
     @property
+    def committed_configuration(self) -> Configuration:
+        """The last configuration that is known to be committed."""
+        state = self.state
+        return as_of(state.commit_index, state.base, state.log.configuration_batches)
+
+    @property
     def is_leader_ready(self) -> bool:
         """True when this server leads and has applied the `Initialize` of its term."""
         leader = self._leader

@@ -9,6 +9,7 @@ WELCOME or REFUSED, and nothing else passes before both sides know of one anothe
 - they are FOUNDED, and of the same cluster (core/replica/founding.py; until then they greet each
   other again whenever one of them has news);
 - it is the member that was meant, with the data directory that the cluster knows;
+- under TLS, it has the certificate that the cluster knows for that member (`check_certificate`);
 - it runs once (core/replica/speakers.py);
 - it was not removed. A server that lags does not know those that came after its last entry, and
   one of them may be the leader that is to bring it up to date. As no id is given twice, it can tell
@@ -79,6 +80,17 @@ class Greeting:
 
     # -- what is said --------------------------------------------------------------------------
 
+    def present(self, certificate: str) -> None:
+        """Say whose certificate this server has. Raises ConfigError if it is not this member's."""
+        node_id = self._replica.node_id
+        known = self._replica.raft.configuration.certificate_of(node_id)
+        if known not in ("", certificate):
+            raise ConfigError(
+                f"tls.directory has the certificate of {certificate}, and member {node_id} is "
+                f"known by that of {known}: start it with one of that name"
+            )
+        self.own = self.told[node_id] = attrs.evolve(self.own, certificate=certificate)
+
     def hello(self, to: NodeId) -> bytes:
         """Return the first frame to another member."""
         own = self._standing.identity
@@ -105,8 +117,11 @@ class Greeting:
 
     # -- what is heard -------------------------------------------------------------------------
 
-    def heard_hello(self, body: bytes) -> Met:
-        """Take another member's HELLO. Raises RemoteProtocolError or NotAMember to refuse it."""
+    def heard_hello(self, body: bytes, identity: str | None = None) -> Met:
+        """Take another member's HELLO. Raises RemoteProtocolError or NotAMember to refuse it.
+
+        `identity` is that of its link.
+        """
         version, role, cluster_id, node_id, told = decode(FrameType.HELLO, body)
         self._check_version(node_id, version)
         own = self._standing.identity.node_id
@@ -115,6 +130,7 @@ class Greeting:
                 f"role {role!r} on the listener for members; clients connect to "
                 f"{self.own.client_address}"
             )
+        self._check_sender(node_id, cluster_id, told, identity)
         wanted = told.get("to")
         if wanted != own:
             return self._mistaken(node_id, cluster_id, told, wanted)
@@ -141,16 +157,57 @@ class Greeting:
             self._standing.claimed(theirs, wanted)
         raise RemoteProtocolError(refusal)
 
-    def heard_welcome(self, expected: NodeId, address: str, body: bytes) -> Met:
+    def heard_welcome(
+        self, expected: NodeId, address: str, body: bytes, identity: str | None = None
+    ) -> Met:
         """Take the answer to HELLO. Raises RemoteProtocolError where it is not for this server."""
         version, cluster_id, node_id, _, _, told = decode(FrameType.WELCOME, body)
         self._check_version(node_id, version)
         if node_id != expected:
             raise RemoteProtocolError(f"member {node_id} answers at {address}, expected {expected}")
+        self._check_sender(node_id, cluster_id, told, identity)
         met = self._meet(node_id, cluster_id, told)
         if met.is_up:  # until then `Founding` says what differs, and has to keep the link for it
             check_peer_limits(met.node_id, self._replica.config.limits, told.get("limits", {}))
         return self._noted(met)
+
+    def _check_sender(
+        self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], identity: str | None
+    ) -> None:
+        """Refuse a greeting that does not fit the certificate of its link."""
+        if identity is None:
+            return
+        info, theirs = _introduced(node_id, cluster_id, told)
+        if info.certificate != identity:
+            raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
+        if cluster_id != self._standing.cluster_id:
+            return  # the two do not come to speak, and `_meet` says why
+        if self._replica.raft.committed_configuration.has_left(theirs.node_id):
+            raise NotAMember(f"member {node_id} has been removed from this cluster")
+        self.check_certificate(theirs.node_id, identity)
+
+    def check_certificate(self, node_id: NodeId, identity: str | None) -> None:
+        """Raise RemoteProtocolError unless a link of this identity may speak for that member.
+
+        Where no certificate is known for a member, any but a retired one will do: the cluster has
+        just begun or turned to TLS, and its leader is about to write them down.
+        """
+        raft, own = self._replica.raft, self._replica.node_id
+        present = raft.configuration
+        if identity is None or own > present.last_id:  # a newcomer knows only who was there once
+            return
+        known = present.certificate_of(node_id)
+        if known == identity:
+            return
+        refused = f"the certificate of {identity} cannot speak as member {node_id}"
+        if known:
+            raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
+        if present.is_retired(identity):
+            raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
+        # Who has a leader learns of new members from it. A lone voter: see `Standing.outgrown`.
+        is_unknown = node_id > present.last_id and node_id != raft.leader
+        if is_unknown and raft.is_led(self._replica.clock()) and not present.is_alone(own):
+            raise RemoteProtocolError(f"{refused}: no such member is known here")
 
     def _noted(self, met: Met) -> Met:
         if met.is_up:

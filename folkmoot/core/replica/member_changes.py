@@ -287,6 +287,11 @@ class MemberChanges:
         lacks = lacking(present.levels, known_levels)
         if lacks:
             raise BadCommand(f"{lacks}: start the newcomer with what the members have")
+        if present.is_retired(info.certificate):
+            raise BadCommand(
+                f"the certificate of {info.certificate} is that of a member that was removed: "
+                "issue one under a new name, `folkmoot certs issue node NAME`"
+            )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
         if known:
             if replica.raft.commit_index < present.index:
@@ -497,8 +502,12 @@ def join(
     votes: bool,
     levels: Annotated[dict[str, int], Count(LEVELS_MAX)],
     cluster: str,
+    certificate: Annotated[str, Size(200)] = "",
 ) -> dict[str, object] | None:
-    """Take a newcomer in; None: ask again."""
+    """Take a newcomer in; None: ask again.
+
+    A `certificate` that is not its own is of no use to it: members ask for that one.
+    """
     if cluster not in (NodeConfig().cluster, replica.config.cluster):
         raise BadCommand(
             f"this is cluster {replica.config.cluster!r}, and the newcomer is configured for "
@@ -511,6 +520,7 @@ def join(
         is_new=True,
         will_vote=votes,
         replaces=replaces,
+        certificate=certificate,
     )
     return replica.member_changes.join(now, info, levels)
 

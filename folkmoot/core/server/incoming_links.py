@@ -174,7 +174,8 @@ class IncomingLinks:
         self.strangers[member] = None
         self._newcomers.append(member)
         if link.identity is not None and not link.identity.startswith(NODE):
-            log.warning("%s came as %s to the members' address", link.remote, link.identity)
+            if self._is_news(link.identity, member.since):
+                log.warning("%s came as %s to the members' address", link.remote, link.identity)
             link.close("this address is for members, and the certificate is a client's")
         if len(self.strangers) > STRANGERS_MAX:
             oldest, _ = self.strangers.popitem(last=False)
@@ -190,6 +191,7 @@ class IncomingLinks:
             self._weigh()
             self._weigh_at = now + LOOK_S * len(self.client_links) / WEIGHED_MAX
         self._part(now)
+        self._check_certificates(now)
 
     def close(self, reason: str) -> None:
         """Close all links."""
@@ -241,10 +243,21 @@ class IncomingLinks:
                     else:
                         self._greet_member(member, frame_type, body)
             except (RemoteProtocolError, NotAMember) as error:
-                if self._is_news(str(error), now):
-                    log.warning("closing the link from %s: %s", member.link.remote, error)
-                member.link.send(refusal(error))
-                member.link.close(str(error))
+                self._refuse_member(member, error, now)
+
+    def _refuse_member(self, member: _MemberLink, error: FolkmootError, now: float) -> None:
+        if self._is_news(str(error), now):
+            log.warning("closing the link from %s: %s", member.link.remote, error)
+        member.link.send(refusal(error))
+        member.link.close(str(error))
+
+    def _check_certificates(self, now: float) -> None:
+        """Close links that were let in before it was known whose certificate a member has."""
+        for member in [one for one in self.members if one.node_id and one.link.identity]:
+            try:
+                self.replica.greeting.check_certificate(member.node_id, member.link.identity)
+            except RemoteProtocolError as error:
+                self._refuse_member(member, error, now)
 
     def _is_news(self, text: str, now: float) -> bool:
         """Whether to log a refusal: who is refused comes again every second."""
@@ -259,7 +272,7 @@ class IncomingLinks:
         if frame_type != FrameType.HELLO:
             raise RemoteProtocolError(f"frame type {frame_type} before HELLO")
         replica = self.replica
-        member.met = met = replica.greeting.heard_hello(body)
+        member.met = met = replica.greeting.heard_hello(body, member.link.identity)
         self.strangers.pop(member, None)
         if met.is_up:
             for older in [one for one in self.members if one.node_id == met.node_id]:

@@ -104,6 +104,7 @@ async def join(
         "join",
         *(own.peer_address, own.client_address, directory_id),
         *(wanted.replaces, wanted.votes, dict(levels), config.cluster),
+        transport.identity or "",
     )
     log.info("asking the cluster at %s to take this server in", wanted.addresses)
     waiting, address, rounds = Absence(f"the cluster at {wanted.addresses}"), "", 0

@@ -112,10 +112,17 @@ class PeerLink:
 
     def on_frames(self, link: Link, frames: list[tuple[int, int, bytes]]) -> None:
         """Take answers to HELLO; there are no others."""
+        try:  # first of all: a refusal, too, is believed only of that member
+            self.owner.greeting.check_certificate(self.node_id, link.identity)
+        except RemoteProtocolError as error:
+            self.refused, self._is_misled = f"{self.address}: {error}", True
+            raise
         for frame_type, _, body in frames:
             if frame_type == FrameType.WELCOME:
                 try:
-                    met = self.owner.greeting.heard_welcome(self.node_id, self.address, body)
+                    met = self.owner.greeting.heard_welcome(
+                        self.node_id, self.address, body, link.identity
+                    )
                 except (RemoteProtocolError, NotAMember) as error:
                     self.refused = str(error)
                     raise RemoteProtocolError(self.refused) from error
@@ -258,6 +265,9 @@ class Peers:
                 self._reach(node_id, info.peer_address)
         leave_at = anyio.current_time() + self._leave_s
         for node_id, peer in self.links.items():
+            link, known = peer.link, configuration.certificate_of(node_id)
+            if link is not None and link.identity and known not in ("", link.identity):
+                link.close(f"member {node_id} has another certificate")
             if configuration.has_left(node_id):
                 peer.scope.deadline = min(peer.scope.deadline, leave_at)
 

@@ -216,6 +216,8 @@ class Server:
         self.incoming = IncomingLinks(
             self.replica, config.limits, self.clock, self.wakeup.set, self.peers.met
         )
+        if self.transport.identity:
+            self.replica.greeting.present(self.transport.identity)
         self.replica.trace = self._log_trace
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         self._check_members(raft.configuration)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
@@ -34,6 +35,9 @@ def test_a_member_that_is_not_reached_is_told_of_ever_more_seldom(
 class Refusing:
     """A greeting that finds that the other is no member."""
 
+    def check_certificate(self, *_: object) -> None:
+        pass
+
     def heard_welcome(self, *_: object) -> None:
         raise NotAMember("member 3 has been removed from this cluster")
 
@@ -45,4 +49,4 @@ async def test_who_is_no_member_any_more_closes_its_link_and_nothing_else() -> N
     peers.greeting = Refusing()  # type: ignore[assignment]
     link = PeerLink(peers, NodeId(3), "h:1")
     with pytest.raises(RemoteProtocolError, match="has been removed"):
-        link.on_frames(None, [(FrameType.WELCOME, 0, b"")])  # type: ignore[arg-type]
+        link.on_frames(SimpleNamespace(identity=None), [(FrameType.WELCOME, 0, b"")])

@@ -1,0 +1,151 @@
+"""Under TLS a member is known by its certificate, and no other one of the cluster speaks for it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import anyio
+import attrs
+import pytest
+
+from folkmoot import certificates
+from folkmoot.cli.processes import plan
+from folkmoot.core.client_frames import FrameType, decode, encode
+from folkmoot.core.config import JoinConfig, NodeConfig, TlsConfig
+from folkmoot.core.errors import ConfigError, NotAMember
+from folkmoot.core.raft import Configuration
+from folkmoot.core.types import NodeId
+from folkmoot.node import Node
+from folkmoot.transport.credentials import Credentials
+from folkmoot.transport.frame import FrameReader
+from folkmoot.transport.tcp import TcpTransport
+from tests.transport.world import Notes
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+
+NAMES = {1: "a", 2: "b", 3: "c"}
+
+
+async def until(condition: Callable[[], object]) -> None:
+    with anyio.fail_after(20):
+        while not condition():  # noqa: ASYNC110 - a server tells nobody
+            await anyio.sleep(0.01)
+
+
+class Servers:
+    """Three first members, and a place for one more."""
+
+    def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
+        self.directory, self.stack, self.places = directory, stack, plan(4, 0)
+        self.nodes: dict[int, Node] = {}
+        certificates.make_authority(directory, "here")
+
+    def tls(self, name: str) -> TlsConfig:
+        folder = certificates.issue(self.directory, "node", name)[0] if name else ""
+        return TlsConfig(directory=str(folder))
+
+    def transport(self, name: str) -> TcpTransport:
+        return TcpTransport(credentials=Credentials(self.tls(name).directory))
+
+    async def start(self, number: int, name: str) -> None:
+        config = NodeConfig(
+            node_id=NodeId(number),
+            members=tuple(self.places[:3]),
+            data_dir=str(self.directory / str(number)),
+            tls=self.tls(name),
+        )
+        storage = attrs.evolve(config.storage, fsync=False, segment_bytes=1 << 16)
+        node = Node(attrs.evolve(config, storage=storage))
+        self.nodes[number] = await self.stack.enter_async_context(node)
+
+    async def join(self, number: int, name: str, place: int, replaces: int = 0) -> None:
+        config = NodeConfig(
+            peer_address=self.places[place - 1].peer_address,
+            client_address=self.places[place - 1].client_address,
+            join=JoinConfig(addresses=self.places[0].client_address, replaces=replaces),
+            tls=self.tls(name),
+        )
+        self.nodes[number] = await self.stack.enter_async_context(Node(config))
+
+    async def known(self, names: dict[int, str]) -> None:
+        """Wait until all have committed that these are the voters, with these certificates."""
+
+        def is_so(one: Configuration) -> bool:
+            found = {int(i): info.certificate[5:] for i, info in one.members.items()}
+            return found == names and not one.learners
+
+        rafts = [node.server.replica.raft for node in self.nodes.values()]
+        await until(lambda: all(one.leader and is_so(one.committed_configuration) for one in rafts))
+
+    async def answer_to(self, name: str, node_id: int, claims: str = "") -> str:
+        """Greet member 1 with all that member 2 knows; return what it answers."""
+        hello = self.nodes[2].server.replica.greeting.hello(NodeId(1))
+        version, role, cluster, _, told = decode(
+            FrameType.HELLO, FrameReader(9999).feed(hello)[0][2]
+        )
+        told["info"][2]["certificate"] = f"node/{claims or name}"
+        async with self.transport(name) as transport:
+            notes, address = Notes(), self.nodes[1].peer_address
+            link = await transport.connect(address, notes, frame_bytes_max=1 << 20)
+            link.send(encode(FrameType.HELLO, version, role, cluster, node_id, told))
+            await notes.until_frames(1)
+        kind, _, body = notes.frames[0]
+        return str(decode(kind, body)[1]) if kind == FrameType.REFUSED else "welcome"
+
+
+@pytest.fixture
+async def servers(tmp_path: Path) -> AsyncIterator[Servers]:
+    async with AsyncExitStack() as stack:
+        found = Servers(tmp_path, stack)
+        for number, name in NAMES.items():
+            await found.start(number, name)
+        await found.known(NAMES)
+        yield found
+
+
+async def test_no_other_certificate_speaks_as_a_member(servers: Servers) -> None:
+    assert "known by that of node/b" in await servers.answer_to("c", 2)
+    assert "known by that of node/b" in await servers.answer_to("unused", 2)
+    assert "claims to be 'node/b'" in await servers.answer_to("c", 2, claims="b")
+    assert "no such member" in await servers.answer_to("unused", 9)
+    assert await servers.answer_to("b", 2) == "welcome"
+
+    await servers.nodes.pop(3).stop()
+    impostor = Notes()
+    refusal = encode(FrameType.REFUSED, NotAMember.code, "stop")
+    impostor.on_batch = lambda link, frames: link.send(refusal)
+    async with servers.transport("unused") as transport:
+        address = servers.places[2].peer_address
+        await transport.listen(address, impostor.on_link, frame_bytes_max=9999)
+        peer = servers.nodes[1].server.peers.links[NodeId(3)]
+        await until(lambda: "node/unused cannot speak as member 3" in peer.refused)
+    assert servers.nodes[1].server.replica.standing.not_a_member is None
+    with pytest.raises(ConfigError, match="known by that of node/c"):
+        await servers.start(3, "unused")
+
+
+async def test_a_certificate_leaves_with_its_last_member(servers: Servers) -> None:
+    async with AsyncExitStack() as servers.stack:
+        await servers.nodes.pop(3).stop()
+        await servers.join(4, "c", place=3)  # it has lost its disk
+        await servers.known({1: "a", 2: "b", 4: "c"})
+        await servers.nodes.pop(4).stop()
+        await servers.join(5, "d", place=4, replaces=4)
+        await servers.known({1: "a", 2: "b", 5: "d"})
+        assert "has been removed" in await servers.answer_to("c", 4)
+        assert "known by that of node/d" in await servers.answer_to("c", 5)
+        assert "a member that was removed" in await servers.answer_to("c", 9)
+        with pytest.raises(NotAMember, match="under a new name"):
+            await servers.join(6, "c", place=3)
+
+
+async def test_to_plain_text_and_from_it(servers: Servers) -> None:
+    async with AsyncExitStack() as servers.stack:
+        for names in dict.fromkeys(NAMES, ""), {1: "x", 2: "y", 3: "z"}:
+            for node in sorted(servers.nodes.values(), key=lambda one: one.status()["role"]):
+                await node.stop()
+            for number, name in names.items():
+                await servers.start(number, name)
+            await servers.known(names)
