@@ -33,9 +33,9 @@ demo: $(RUN) ## three local servers at work; the leader is killed and the cluste
 test: $(STAMP) ## run all tests
 	$(BIN)/pytest -n 2 --dist worksteal $(ARGS)
 
-verify: $(STAMP) ## lint, format check, types, layering and purity, snippets of the docs
+verify: $(STAMP) ## lint, format check, types, layering and purity, bans, snippets of the docs, audit
 	@failed=; for check in "ruff check ." "ruff format --check ." mypy \
-	  "pytest -q tests/test_layering.py tests/docs"; do \
+	  "pytest -q tests/test_layering.py tests/test_bans.py tests/docs" "python -m tests.audit"; do \
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }
 

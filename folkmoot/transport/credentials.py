@@ -24,6 +24,7 @@ import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
+from ssl import SSLContext  # noqa: TID251 - this is the one place
 from typing import Any, Literal
 
 import attrs
@@ -96,9 +97,9 @@ class Trust:
 
     cluster: str
     subject: str
-    client: ssl.SSLContext
-    server: ssl.SSLContext
-    anonymous: ssl.SSLContext
+    client: SSLContext
+    server: SSLContext
+    anonymous: SSLContext
     """Like `server`, but the other side need not present a certificate."""
     authorities: frozenset[bytes]
     authorities_end_at: tuple[float, ...]
@@ -218,8 +219,8 @@ class Credentials:
         ends = tuple(_end_of(one) for one in server.get_ca_certs())
         return Trust(cluster, subject, client, server, anonymous, authorities, ends)
 
-    def _new_context(self, side: int) -> ssl.SSLContext:
-        context = ssl.SSLContext(side)
+    def _new_context(self, side: int) -> SSLContext:
+        context = SSLContext(side)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # the URI says who it is
         context.verify_mode = ssl.CERT_REQUIRED
@@ -233,7 +234,7 @@ class Credentials:
         return context
 
 
-def _own_certificate(client: ssl.SSLContext, server: ssl.SSLContext) -> object:
+def _own_certificate(client: SSLContext, server: SSLContext) -> object:
     """Return what one's own certificate says, by shaking hands with oneself. So it is also known
     whether the authority has signed it, and whether it is in force.
     """

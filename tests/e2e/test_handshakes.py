@@ -14,6 +14,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
+from ssl import CERT_NONE, SSLContext  # noqa: TID251 - callers that keep no rule
 from typing import Any
 
 import anyio
@@ -91,10 +92,10 @@ def forge(authority: Path, uris: Sequence[str] = (ANNA,), in_days: int = 0) -> P
     return authority
 
 
-def caller(folder: Path | None, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def caller(folder: Path | None, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3) -> SSLContext:
+    context = SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.maximum_version = False, newest
-    context.verify_mode = ssl.CERT_NONE
+    context.verify_mode = CERT_NONE
     if folder is not None:
         context.load_cert_chain(folder / "tls.crt", folder / "tls.key")
     return context
@@ -116,7 +117,7 @@ def drain(sock: socket.socket) -> bytes:
     return b""
 
 
-async def check_refused(address: str, context: ssl.SSLContext | None, why: str, log: Log) -> None:
+async def check_refused(address: str, context: SSLContext | None, why: str, log: Log) -> None:
     def call() -> None:
         with (
             contextlib.suppress(ssl.SSLError, ConnectionError),
