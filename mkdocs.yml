@@ -61,9 +61,9 @@ nav:
   - Home: index.md
   - Use:
       - getting-started.md
+      - security.md
       - guarantees.md
       - recipes.md
-      - security.md
       - transactions.md
       - restarts.md
       - waiting.md
