@@ -21,6 +21,7 @@ if TYPE_CHECKING:
         NodeConfig,
         RaftConfig,
         StorageConfig,
+        TlsConfig,
     )
     from folkmoot.core.errors import (
         BadCommand,
@@ -238,6 +239,7 @@ __all__ = [
     "TaskLost",
     "TaskTimeout",
     "Term",
+    "TlsConfig",
     "TooLarge",
     "Topic",
     "Transaction",
@@ -370,6 +372,7 @@ _HOMES = {
     "TaskTimeout": "folkmoot.core.errors",
     "Term": "folkmoot.primitives.election",
     "TooLarge": "folkmoot.core.errors",
+    "TlsConfig": "folkmoot.core.config",
     "Topic": "folkmoot.primitives.topic",
     "HandOver": "folkmoot.hand_over",
     "Transaction": "folkmoot.transaction",

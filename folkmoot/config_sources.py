@@ -184,6 +184,8 @@ _FLAGS = {
     "join.addresses": "join",
     "join.replaces": "replaces",
     "join.votes": "reader",
+    "tls.directory": "tls",
+    "tls.insecure": "insecure",
 }
 """Settings whose flags have another name."""
 

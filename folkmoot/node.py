@@ -9,6 +9,7 @@ Without `members` it is a cluster of one, reached in memory by clients of the sa
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Callable, Iterable
@@ -20,7 +21,7 @@ import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
 from folkmoot.core.state.machine import Machine, Registry
@@ -30,7 +31,9 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.credentials import credentials_in
 from folkmoot.transport.link import Transport
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from folkmoot.transport.tcp import TcpTransport
+from folkmoot.transport.tcp import TcpTransport, is_loopback
+
+log = logging.getLogger("folkmoot.server")
 
 
 class Node:
@@ -77,6 +80,8 @@ class Node:
                     credentials=credentials_in(config.tls, of_server=True),
                 )
             )
+        if isinstance(transport, TcpTransport) and transport.credentials is None:
+            await check_plain_text(config)
         self.transport = transport
         files = self._files
         if files is None:
@@ -190,3 +195,24 @@ class Node:
     def __repr__(self) -> str:
         where = self.config.data_dir or "memory"
         return f"<Node {self.config.node_id} of cluster {self.config.cluster!r} in {where}>"
+
+
+async def check_plain_text(config: NodeConfig) -> None:
+    """Raise ConfigError where other machines would reach a server that has no certificates.
+
+    With `tls.insecure` it warns instead.
+    """
+    own = config.member()
+    addresses = [config.client_listen or own.client_address]
+    if not config.is_embedded:
+        addresses.append(config.peer_listen or own.peer_address)
+    exposed = " or ".join([one for one in addresses if not await is_loopback(one)])
+    if not exposed:
+        return
+    risk = f"there are no certificates: whoever reaches {exposed} may read and change everything"
+    if not config.tls.insecure:
+        raise ConfigError(
+            f"{risk}. Set tls.directory (--tls DIR; see `folkmoot certs --help`), or, on a network "
+            "that you trust, tls.insecure = true (--insecure)"
+        )
+    log.warning("%s (tls.insecure)", risk)

@@ -19,7 +19,7 @@ from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained
-from folkmoot.url import MEMORY, SECURE_SCHEME, URL_VARIABLE, place_of
+from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, place_of
 
 logger = logging.getLogger("folkmoot")
 
@@ -75,21 +75,12 @@ def open(
     if token:
         config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
     config.tls.check_token()
-    check_secure(url, config)
+    check_secure(url, config.tls.directory)
     return Cluster(*place_of(url, said), machines=classes, config=config)
 
 
 if not TYPE_CHECKING:
     open = explained(open, {"open(timeout=)": "await cluster.wait_ready(timeout=5)"})
-
-
-def check_secure(url: object, config: ClientConfig) -> None:
-    """Raise UsageError for a URL that wants certificates where there are none."""
-    if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not config.tls.directory:
-        raise UsageError(
-            f"{url!r} needs a certificate: give its folder, tls=DIR, or FOLKMOOT_TLS_DIRECTORY; "
-            "`folkmoot certs issue client NAME` makes one"
-        )
 
 
 def _config_of_environment() -> ClientConfig:

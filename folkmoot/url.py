@@ -68,6 +68,15 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
     return None, url
 
 
+def check_secure(url: object, tls_directory: str) -> None:
+    """Raise UsageError for a URL that wants certificates where there are none."""
+    if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not tls_directory:
+        raise UsageError(
+            f"{url!r} needs a certificate: give its folder, tls=DIR, or FOLKMOOT_TLS_DIRECTORY; "
+            "`folkmoot certs issue client NAME` makes one"
+        )
+
+
 def addresses_of(url: str) -> list[str]:
     """Return the addresses in "folkmoot://host:port,host:port".
 

@@ -211,6 +211,7 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
     join = ",".join(one.client_address for one in view.members if one.status is not None)
     more = f" --replaces {replaces}" if replaces else ""
     more += " --reader" if reader else ""
+    more += " --tls DIR" if options.load().client.tls.directory else ""
     command = f"folkmoot server --data-dir DIR --address {peer},{client} --join {join}{more}"
     options.notice(f"start the server there: {command}")
 

@@ -41,12 +41,16 @@ class Options:
 
         Raises ConfigError for a configuration that is wrong.
         """
+        from folkmoot.url import SECURE_SCHEME, check_secure
+
         if self._url is None and os.environ.get(URL_VARIABLE) == "":
             self._url = ""  # click passes it over; but a cluster was to be named, and not just any
         if self._url is None:
             members = self.load().node.members
             listed = ",".join(member.client_address for member in members)
             self._url = f"folkmoot://{listed}" if members else DEFAULT_URL
+        if self._url.startswith(SECURE_SCHEME):  # also for commands that open no session
+            check_secure(self._url, self.load().client.tls.directory)
         return self._url
 
     @url.setter

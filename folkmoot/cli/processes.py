@@ -13,6 +13,7 @@ killed, its end of each server's standard input closes, and the servers stop by 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import secrets
 import shutil
@@ -265,28 +266,38 @@ def local_cluster(
 @contextlib.contextmanager
 def _client_of(cluster: LocalCluster) -> Iterator[None]:
     """Let this process be a client of that cluster, if certificates are asked for there."""
-    before = os.environ.pop(TLS_VARIABLE, None)
+    names = TLS_VARIABLE, "FOLKMOOT_TLS_TOKEN"
+    before = {name: os.environ.pop(name) for name in names if name in os.environ}
     try:
         if cluster.certificate is not None:
             os.environ[TLS_VARIABLE] = str(cluster.certificate)
         yield
     finally:
         os.environ.pop(TLS_VARIABLE, None)
-        if before is not None:
-            os.environ[TLS_VARIABLE] = before
+        os.environ.update(before)
 
 
 @contextlib.contextmanager
-def newcomer(addresses: Sequence[str], machines: Sequence[str]) -> Iterator[LocalServer]:
+def newcomer(
+    addresses: Sequence[str], machines: Sequence[str], tls: str = ""
+) -> Iterator[LocalServer]:
     """Lay out a server that joins the cluster at these client addresses, in a temporary directory
     that is removed at the end, as is the server.
+
+    `tls` is a client's folder, of `up --tls`: the authority beside it certifies the server.
     """
+    secure = ""
+    if tls:
+        from folkmoot.certificates import issue
+
+        folder, _ = issue(Path(tls).absolute().parent, "node", f"added-{secrets.token_hex(3)}")
+        secure = f"\n[tls]\ndirectory = {json.dumps(str(folder), ensure_ascii=False)}\n"
     (member,) = plan(1, 0)
     directory = Path(tempfile.mkdtemp(prefix="folkmoot-"))
     (directory / f"node-{member.node_id}.toml").write_text(
         f'data_dir = "data"\npeer_address = "{member.peer_address}"\n'
         f'client_address = "{member.client_address}"\n\n'
-        f'[join]\naddresses = "{",".join(addresses)}"\n'
+        f'[join]\naddresses = "{",".join(addresses)}"\n{secure}'
     )
     server = LocalServer(member, directory, machines)
     try:

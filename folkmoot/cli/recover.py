@@ -142,6 +142,11 @@ def _recover(
         record = next(data for kind, _, data in records if kind == RecordKind.CONFIGURATION)
         members = decode_members(record).members
         others = [one.client_address for i, one in members.items() if i != found.node_id]
+        if others and not given.tls.directory and any(one.certificate for one in members.values()):
+            raise click.UsageError(
+                "the members have certificates, and without one they cannot be asked whether the "
+                "cluster lives: give this server's --config, or FOLKMOOT_TLS_DIRECTORY"
+            )
         anyio.run(_check_lost, others, found.cluster_id.hex())
         restored = restore(options, backup, config, kinds, BUMP, before)
     finally:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import signal
 import sys
 import threading
@@ -23,7 +24,6 @@ from folkmoot.cli.garbage_collector import collect_rarely, set_aside
 from folkmoot.cli.invocation import typed
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliCommand, Options
-from folkmoot.transport.address import parse_address
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -92,6 +92,8 @@ def member_options(command: Callable[..., object]) -> Callable[..., object]:
 )
 @click.option("--replaces", type=int, metavar="N", help="With --join: take the place of member N.")
 @click.option("--reader", is_flag=True, help="With --join: serve reads only, and have no vote.")
+@click.option("--tls", metavar="DIR", help="The folder with this server's certificate.")
+@click.option("--insecure", is_flag=True, help="Allow plain text beyond this machine.")
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_obj
 def server(
@@ -107,28 +109,33 @@ def server(
     join: str | None,
     replaces: int | None,
     reader: bool,
+    tls: str | None,
+    insecure: bool,
     stop_with_stdin: bool,
 ) -> int:
     """Run one server, from the file of --config, the environment and flags.
 
     \b
     folkmoot server --config node-1.toml
-    folkmoot server --node-id 1 --data-dir data-1 \\
+    folkmoot server --node-id 1 --data-dir data-1 --tls certs/node-1 \\
         --member 1=10.0.0.1:7410,10.0.0.1:7400 \\
         --member 2=10.0.0.2:7410,10.0.0.2:7400 \\
         --member 3=10.0.0.3:7410,10.0.0.3:7400
     folkmoot server --data-dir data --address 10.0.0.4:7410,10.0.0.4:7400 \\
-        --join 10.0.0.1:7400
+        --join 10.0.0.1:7400 --tls certs/node-4
 
     The first members begin a cluster together, once all of them are up. A server with --address
     alone begins one by itself. Any other joins: it gets the data, and then a vote.
 
     SIGTERM and Ctrl-C stop it gracefully: it hands leadership over, finishes and flushes.
     """
-    joining = _joining(join, replaces, reader=reader)
-    config = member_config(
-        options, node_id, cluster, data_dir, members, assignments, address, joining
-    )
+    from folkmoot.url import SECURE_SCHEME
+
+    more = _joining(join, replaces, reader=reader)
+    more |= {"tls.directory": tls, "tls.insecure": insecure or None}
+    config = member_config(options, node_id, cluster, data_dir, members, assignments, address, more)
+    if join and join.startswith(SECURE_SCHEME) and not config.tls.directory:
+        raise click.UsageError(f"--join {join} needs this server's certificate: give --tls DIR")
     kinds = [load_machine(text) for text in machines]
     start_logging(log_level)
     if stop_with_stdin:
@@ -157,7 +164,7 @@ def member_config(
     members: Sequence[str],
     assignments: Sequence[str],
     address: str | None,
-    joining: Mapping[str, object] | None = None,
+    more: Mapping[str, object] | None = None,
     *,
     embedded: bool = False,
 ) -> NodeConfig:
@@ -169,7 +176,7 @@ def member_config(
     from folkmoot.core.errors import ConfigError
 
     peer, client = (None, None) if address is None else config_sources.parse_addresses(address)
-    flags = {"node_id": node_id, "cluster": cluster, "data_dir": data_dir, **(joining or {})}
+    flags = {"node_id": node_id, "cluster": cluster, "data_dir": data_dir, **(more or {})}
     flags |= {"peer_address": peer, "client_address": client}
     given = config_sources.from_assignments(assignments, "--set")
     given |= config_sources.from_flags(
@@ -191,7 +198,7 @@ def member_config(
 def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[str, object]:
     """Return the settings of a server that joins."""
     return {
-        "join.addresses": None if join is None else join.removeprefix("folkmoot://"),
+        "join.addresses": None if join is None else re.sub("^folkmoots?://", "", join),
         "join.replaces": replaces,
         "join.votes": False if reader else None,
     }
@@ -270,7 +277,6 @@ async def serve(
         async with _shown(node), node, anyio.create_task_group() as tasks:
             set_aside()
             _log_start(node)
-            warn_if_open(config, node.client_address, node.peer_address)
             tasks.start_soon(_log_changes, node)
             tasks.start_soon(_stop_on_signal, node)
             await node.wait_stopped()
@@ -284,18 +290,6 @@ async def serve(
         raise
     log.info("stopped")
     return ExitCode.OK
-
-
-def warn_if_open(config: NodeConfig, *addresses: str) -> None:
-    """Warn where other machines reach a server that asks nobody who he is."""
-    hosts = [parse_address(one)[0] for one in addresses]
-    is_open = any(host != "localhost" and not host.startswith(("127.", "::1")) for host in hosts)
-    if is_open and not config.tls.directory:
-        log.warning(
-            "there are no certificates: whoever reaches %s may read and change everything; see "
-            "`folkmoot certs --help`",
-            " or ".join(addresses),
-        )
 
 
 def _tell_way_out(

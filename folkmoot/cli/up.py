@@ -115,7 +115,8 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
     from folkmoot.cli.processes import newcomer
     from folkmoot.url import addresses_of
 
-    with newcomer(addresses_of(options.url), machines) as server:
+    tls = options.load().client.tls.directory
+    with newcomer(addresses_of(options.url), machines, tls) as server:
         server.start()
         address = server.member.client_address
         try:

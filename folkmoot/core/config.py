@@ -51,6 +51,13 @@ def _text(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
         )
 
 
+def _flag(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
+    if not isinstance(value, bool):
+        raise ConfigError(
+            f"{type(instance).__name__}.{attribute.name} is {value!r}: True or False is needed"
+        )
+
+
 def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
     if not isinstance(value, str) or (value and not all(value.partition(":"))):
         raise ConfigError(
@@ -310,7 +317,11 @@ class TlsConfig:
 
     directory: str = attrs.field(default="", validator=_text)
     """The folder with ca.crt, tls.crt and tls.key, as `folkmoot certs issue` makes it. Empty: plain
-    text, and whoever reaches the ports may do everything.
+    text, which a server speaks on loopback only.
+    """
+    insecure: bool = attrs.field(default=False, validator=_flag)
+    """True lets a server without certificates listen beyond loopback: whoever reaches its ports may
+    then do everything. It warns at each start.
     """
     token: str = attrs.field(default="", validator=_token, repr=False)
     """CLUSTER:SECRET, which a client presents instead of a certificate; its folder then needs only

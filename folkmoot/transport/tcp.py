@@ -24,6 +24,7 @@ from __future__ import annotations
 import abc
 import asyncio
 import errno
+import ipaddress
 import logging
 import math
 import os
@@ -141,11 +142,8 @@ class TcpTransport(BaseTransport):
         tasks = self._open()
         host, port = parse_address(address)
         try:
-            found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-            # A name with both kinds of addresses: IPv4, which every client of the name tries.
-            found.sort(key=lambda info: info[0] != socket.AF_INET)
             multi = await anyio.create_tcp_listener(
-                local_host=found[0][4][0], local_port=port, backlog=_BACKLOG
+                local_host=await _resolve(host, port), local_port=port, backlog=_BACKLOG
             )
         except _UNREACHABLE as error:
             raise ConfigError(f"cannot listen on {address}: {cause_of(error)}") from error
@@ -440,6 +438,22 @@ class _StreamListener(_TcpListener):
         self._owner.identify(link, tls)
         self._owner.accept(link, self._on_link, self.address)
         self._owner.start(link)  # also when it was not accepted: `run` closes the stream
+
+
+async def _resolve(host: str, port: int) -> str:
+    """Return the IP address to listen on."""
+    found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    # A name with both kinds of addresses: IPv4, which every client of the name tries.
+    return min(found, key=lambda info: info[0] != socket.AF_INET)[4][0]
+
+
+async def is_loopback(address: str) -> bool:
+    """Whether only this machine would reach a listener there. Raises ConfigError like `listen`."""
+    host, port = parse_address(address)
+    try:
+        return ipaddress.ip_address(await _resolve(host, port)).is_loopback
+    except _UNREACHABLE as error:
+        raise ConfigError(f"cannot listen on {address}: {cause_of(error)}") from error
 
 
 def _leave_some(descriptor: int) -> None:

@@ -1,23 +1,44 @@
-"""A server that everybody may use says so."""
+"""A server that everybody could use starts only if that is written out, and says so."""
 
+from pathlib import Path
+
+import attrs
 import pytest
 
-from folkmoot.cli.server import warn_if_open
 from folkmoot.core.config import NodeConfig, TlsConfig
+from folkmoot.core.errors import ConfigError
+from folkmoot.node import Node, check_plain_text
+
+pytestmark = pytest.mark.anyio
+
+LOCAL = NodeConfig(client_address="127.0.0.2:1", peer_address="localhost:2")
 
 
 @pytest.mark.parametrize(
-    ("addresses", "directory", "warns"),
+    "config",
     [
-        (["127.0.0.1:1", "localhost:2"], "", False),
-        (["[::1]:1"], "", False),
-        (["127.0.0.1:1", "10.0.0.1:2"], "", True),
-        (["db.example:1"], "", True),
-        (["db.example:1"], "certs/node-1", False),
+        attrs.evolve(LOCAL, client_listen="0.0.0.0:1"),
+        attrs.evolve(LOCAL, peer_listen="[::]:2"),
+        attrs.evolve(LOCAL, client_address="[::1234]:1"),
+        attrs.evolve(LOCAL, peer_address="192.0.2.1:2"),
     ],
 )
-def test_it_warns(
-    addresses: list[str], directory: str, warns: bool, caplog: pytest.LogCaptureFixture
+async def test_it_refuses_or_warns(
+    config: NodeConfig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    warn_if_open(NodeConfig(tls=TlsConfig(directory=directory)), *addresses)
-    assert ("there are no certificates" in caplog.text) is warns
+    with pytest.raises(ConfigError, match=r"tls\.insecure = true"):
+        async with Node(attrs.evolve(config, data_dir=str(tmp_path / "data"))):
+            pass
+    assert not (tmp_path / "data").exists()
+    await check_plain_text(attrs.evolve(config, tls=TlsConfig(insecure=True)))
+    assert "there are no certificates" in caplog.text
+
+
+async def test_where_it_listens_is_what_counts(caplog: pytest.LogCaptureFixture) -> None:
+    await check_plain_text(attrs.evolve(LOCAL, peer_address="192.0.2.1:2", peer_listen="[::1]:2"))
+    assert not caplog.messages
+
+
+def test_a_text_is_no_permission() -> None:
+    with pytest.raises(ConfigError, match="True or False"):
+        TlsConfig(insecure="false")  # type: ignore[arg-type]

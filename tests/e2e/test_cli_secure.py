@@ -1,0 +1,142 @@
+"""Every command that talks to servers does so over TLS."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import anyio
+import pytest
+
+from folkmoot.cli import app
+from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.members import ask
+from folkmoot.cli.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
+
+pytestmark = pytest.mark.e2e
+
+PROGRAM = sys.executable, "-m", "folkmoot"
+LINES = [
+    "set m k v; get m k; keys m; items m; watch m --initial --count 1; ls; inspect m; del m k",
+    "counter c add 1; resource delete c; pub t hello; group g; latch l set 1",
+    "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
+    "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
+    "status --sessions; leader show; leader transfer; member ls; drain 3; drain 3 --undo",
+]
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    with local_cluster(port=0, tls=True) as found:
+        found.start()
+        anyio.run(found.wait_ready, 20)
+        yield found
+
+
+def run(url: str, line: str, code: int = 0, **environment: str) -> str:
+    """Run a command: in this process, which is quicker, unless it would change the process."""
+    words, said = ["--url", url, *line.split()], io.StringIO()
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in environment.items():
+            patch.setenv(name, value)
+        if {"--", "server", "bench", "watch"} & {*words}:
+            done = subprocess.run([*PROGRAM, *words], input="", capture_output=True, text=True)
+            found, text = done.returncode, done.stdout + done.stderr
+        else:
+            with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
+                found, text = app.run(words), said.getvalue()
+    assert found == code, f"{line}: {text}"
+    return text
+
+
+@contextlib.contextmanager
+def running(url: str, *words: str) -> Iterator[subprocess.Popen[str]]:
+    command = [*PROGRAM, "--url", url, *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def first_line(process: subprocess.Popen[str]) -> str:
+    assert process.stdout is not None
+    return str(process.stdout.readline())
+
+
+def test_none_is_forgotten() -> None:
+    tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
+    below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover"}
+    local = {"demo", "log", "certs", "config", "completion", "version"}
+    assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
+
+
+@pytest.mark.parametrize("lines", LINES, ids=lambda lines: lines.split()[0])
+def test_those_that_end(cluster: LocalCluster, lines: str) -> None:
+    for line in lines.split(";"):
+        run(cluster.url, line)
+
+
+def test_those_that_go_on(cluster: LocalCluster) -> None:
+    url = cluster.url
+    with running(url, "sub", "news", "--count", "1") as process:
+        while process.poll() is None:
+            run(url, "pub news hello")
+        assert "hello" in first_line(process)
+    with running(url, "lock", "held", "--", "sh", "-c", "echo in; exec sleep 30") as process:
+        assert first_line(process) == "in\n"
+        run(url, "unlock held")
+    with running(url, "cron", "job", "* * * * * *", "--", "echo", "due") as process:
+        assert first_line(process) == "due\n"
+    with running(url, "up", "--add") as process:
+        assert "is a member" in first_line(process)
+        run(url, "member demote 4")
+        run(url, "member promote 4")
+
+
+def test_none_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Path) -> None:
+    server, without = (
+        f"server --data-dir {tmp_path} --address 192.0.2.1:1,192.0.2.1:2",
+        {TLS_VARIABLE: ""},
+    )
+    for line, code, said in [
+        ("status", ExitCode.USAGE, "needs a certificate"),
+        (f"{server} --join {cluster.url}", ExitCode.USAGE, "give --tls DIR"),
+        (server, ExitCode.CANNOT_START, "tls.insecure = true"),
+        (f"{server} --insecure", ExitCode.CANNOT_START, "WARNING there are no certificates"),
+    ]:
+        assert said in run(cluster.url, line, code, **without)
+
+
+async def certificates_are_known(cluster: LocalCluster) -> None:
+    with anyio.fail_after(10):
+        while True:
+            found = (await ask(cluster.addresses[0], "status", timeout_s=5))["configuration"]
+            if found["index"] and found["committed"]:
+                return
+            await anyio.sleep(0.05)
+
+
+def test_restore_and_recover(tmp_path: Path) -> None:
+    (place,) = plan(1, 0)
+    address = f"--address {place.peer_address},{place.client_address}"
+    url = f"folkmoots://{place.client_address}"
+    with local_cluster(port=0, tls=True) as old:
+        old.start()
+        anyio.run(old.wait_ready, 20)
+        anyio.run(certificates_are_known, old)
+        run(old.url, "set m k kept")
+        run(old.url, f"snapshot save {tmp_path}/backup")
+        old.kill()
+        run(url, f"snapshot restore {tmp_path}/backup --data-dir {tmp_path}/data {address}")
+        recover = f"recover {old.directory}/node-1 --force-new-cluster --yes {address}"
+        assert "cannot be asked" in run(url, recover, ExitCode.USAGE, FOLKMOOT_TLS_DIRECTORY="")
+        run(url, recover)
+        for data in tmp_path / "data", old.directory / "node-1":
+            server = f"server --data-dir {data} {address} --tls {old.directory}/certs/node-2"
+            with running(url, *server.split()):
+                assert "kept" in run(url, "get m k")
