@@ -102,7 +102,7 @@ class Conversation:
             if frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 raise from_wire(code, f"{self.address}: {message}")
-            if frame_type not in (FrameType.WELCOME, FrameType.LEADER):
+            if frame_type not in (FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS):
                 self._answers.append((frame_type, body))
 
     def _silent(self, timeout_s: float) -> ConnectionLost:
