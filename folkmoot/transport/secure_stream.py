@@ -29,6 +29,7 @@ class SecureStream(ByteStream):
                     break
                 data = await self._stream.receive(RECORD_BYTES)
         except BaseException as error:
+            self._tls.discard()  # on trio a cancelled task stays until garbage is collected
             await anyio.aclose_forcefully(self._stream)
             if isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
                 raise ConnectionError(CUT_SHORT) from error

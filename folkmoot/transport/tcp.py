@@ -79,6 +79,8 @@ net.core.somaxconn, 4096). One beyond it is told nothing, and its side tries aga
 """
 ACCEPTED_MAX = 64
 """So many are accepted in one turn of the event loop: some 5 ms."""
+ACCEPTED_TLS_MAX = 8
+"""The same under TLS, where each handshake takes milliseconds."""
 REVIEW_S = 1.0
 """How often the files of certificates, and the proofs of all links, are looked at."""
 _CLOSE_WAIT = 8
@@ -363,6 +365,7 @@ class _ProtocolListener(_TcpListener):
     def _take_waiting(self, first: socket.socket) -> tuple[list[socket.socket], OSError | None]:
         """Accept who waits behind the first; also return why it ended early, if it did."""
         accepted, sock = [], first
+        most = ACCEPTED_MAX if self._owner.credentials is None else ACCEPTED_TLS_MAX
         try:
             while True:
                 try:
@@ -371,7 +374,7 @@ class _ProtocolListener(_TcpListener):
                     sock.close()
                     raise
                 accepted.append(sock)
-                if len(accepted) == ACCEPTED_MAX:
+                if len(accepted) == most:
                     return _still_there(accepted), None
                 sock, _ = self._raw.accept()
                 sock.setblocking(False)

@@ -52,6 +52,10 @@ class Tls:
             self.failure = f"TLS: {why(error)}"
         return self._outgoing.read()
 
+    def discard(self) -> None:
+        """Free OpenSSL's memory now. No method may be called afterwards."""
+        del self._ssl, self._incoming, self._outgoing
+
     def encrypt(self, data: bytes) -> bytes:
         """Return what to send for `data`."""
         if len(data) > _PIECE_BYTES:
