@@ -61,10 +61,10 @@ nav:
   - Home: index.md
   - Use:
       - getting-started.md
-      - guarantees.md
-      - recipes.md
       - security.md
       - access.md
+      - guarantees.md
+      - recipes.md
       - transactions.md
       - restarts.md
       - waiting.md
