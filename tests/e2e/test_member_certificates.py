@@ -78,6 +78,8 @@ class Servers:
 
         rafts = [node.server.replica.raft for node in self.nodes.values()]
         await until(lambda: all(one.leader and is_so(one.committed_configuration) for one in rafts))
+        # What is committed may not be on a server's own disk yet, which its next start goes by.
+        await until(lambda: all(one.durable_index >= one.configuration.index for one in rafts))
 
     async def answer_to(self, name: str, node_id: int, claims: str = "") -> str:
         """Greet member 1 with all that member 2 knows; return what it answers."""
