@@ -13,6 +13,7 @@ its first operation. An exception of the body passes through unchanged, never in
 from __future__ import annotations
 
 import logging
+import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
@@ -37,7 +38,7 @@ import attrs
 from folkmoot.background_task import BackgroundTask
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
 from folkmoot.core.client.stats import ClientStats, stats_of
-from folkmoot.core.config import ClientConfig, NodeConfig
+from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.errors import LockTimeout, OutcomeUnknown, ResourceDeleted, UsageError
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
@@ -215,7 +216,9 @@ class Cluster:
             else:
                 from folkmoot.node import Node  # servers only where one is embedded
 
-                node = Node(NodeConfig(data_dir=self._data_dir), machines=self._machines)
+                storage = StorageConfig(keyring=os.environ.get("FOLKMOOT_STORAGE_KEYRING", ""))
+                config = NodeConfig(data_dir=self._data_dir, storage=storage)
+                node = Node(config, machines=self._machines)
                 await stack.enter_async_context(node)
                 self._client.use([node.client_address], node.transport)
             await stack.enter_async_context(self._client)

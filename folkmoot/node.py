@@ -25,6 +25,7 @@ from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.credentials import credentials_in
@@ -81,7 +82,7 @@ class Node:
         files = self._files
         if files is None:
             files = (
-                DirectoryFiles(os.fspath(config.data_dir))
+                DirectoryFiles(os.fspath(config.data_dir), Keyring.load(config.storage.keyring))
                 if config.data_dir is not None
                 else MemoryFiles()
             )

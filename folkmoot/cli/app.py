@@ -63,6 +63,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "leader": ("folkmoot.cli.leader:leader", "Show or move the cluster's leadership."),
         "bench": ("folkmoot.cli.bench:bench", "Measure the cluster quickly."),
         "snapshot": ("folkmoot.cli.snapshot:snapshot", "Save, look at or restore a backup."),
+        "keyring": ("folkmoot.cli.keyring:keyring", "Make and rotate the keys for data on disk."),
         "log": ("folkmoot.cli.log:log", "Look at a member's data directory, or let it start."),
         "certs": ("folkmoot.cli.certs:certs", "Make certificates for servers and clients."),
         "config": ("folkmoot.cli.config_command:config", "Show or check the configuration."),

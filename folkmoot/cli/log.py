@@ -249,13 +249,14 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
     from folkmoot.core.errors import UsageError
     from folkmoot.core.storage.examination import examine, size_bytes_of
     from folkmoot.core.storage.files import DirectoryFiles
+    from folkmoot.core.storage.keyring import Keyring
 
     if not any((directory / name).exists() for name in ("MANIFEST", "hard_state", "log")):
         raise UsageError(f"{directory} is no data directory of a member")
     holder = holder_of(directory)
     if holder:
         options.notice(f"in use by {holder}: what is written just now may look torn")
-    files = DirectoryFiles(directory)
+    files = DirectoryFiles(directory, Keyring.load(options.load().node.storage.keyring))
     with progress(options, "verifying", size_bytes_of(files)) as bar:
         for found in examine(files):
             bar.update(found.read_bytes)

@@ -50,7 +50,7 @@ def _batches_of(files: DirectoryFiles, segment: Segment, first: int) -> Iterator
     """Read from the batch that holds `first`, or the segment's first one, to the end."""
     start, _ = segment.span(first, 0)
     data = files.read(segment.name, start, segment.end - start)
-    yield from read_records(data, segment.tag, start, segment.name)
+    yield from read_records(data, segment, start, segment.name)
 
 
 def group_rows(batch: Batch, *, values: bool) -> Iterator[dict[str, Any]]:

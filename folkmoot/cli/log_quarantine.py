@@ -18,6 +18,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.known_faults import write_known_faults
 from folkmoot.core.storage.memory import MemoryFiles
 
@@ -49,7 +50,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
         if known.get((index, resource_id)) == fault:
             return False
         known[index, resource_id] = fault
-        files = DirectoryFiles(directory)
+        files = DirectoryFiles(directory, Keyring.load(member.config.storage.keyring))
         try:
             write_known_faults(files, list(known.values()))
         finally:

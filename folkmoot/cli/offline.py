@@ -21,6 +21,7 @@ from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -120,7 +121,8 @@ def stopped_member(
         raise UsageError(f"{directory} is no data directory: it has no {manifest.NAME}")
     config = options.load().node
     storage = attrs.evolve(config.storage, fsync=False)
-    store = LogStore.open(OverlayFiles(DirectoryFiles(directory), scratch), storage, None)
+    files = DirectoryFiles(directory, Keyring.load(storage.keyring))
+    store = LogStore.open(OverlayFiles(files, scratch), storage, None)
     try:
         if not store.last_index:
             raise UsageError(f"{directory} holds nothing yet: its log is empty")

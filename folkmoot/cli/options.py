@@ -84,7 +84,7 @@ class Options:
                 raise ConfigError(f"{self.config}: {error.strerror}") from None
             except UnicodeDecodeError as error:
                 raise ConfigError(f"{self.config}: {error}") from None
-            for name in ("data_dir", "tls.directory"):
+            for name in ("data_dir", "storage.keyring", "tls.directory"):
                 if (kept := document.get(name)) and kept.value:
                     path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)
                     document[name] = config_sources.Given(path, kept.origin)

@@ -138,7 +138,8 @@ def _recover(
     backup = made.with_name(f"{made.name}.backup")
     try:
         save_offline(options, backup, old, kinds, force=True, before=None, lost=())
-        records = itertools.chain.from_iterable(open_backup(backup).state_records())
+        saved = open_backup(backup, config.storage.keyring)
+        records = itertools.chain.from_iterable(saved.state_records())
         record = next(data for kind, _, data in records if kind == RecordKind.CONFIGURATION)
         members = decode_members(record).members
         others = [one.client_address for i, one in members.items() if i != found.node_id]

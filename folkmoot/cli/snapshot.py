@@ -25,6 +25,12 @@ RESOURCE_COLUMNS = {
     "entries": "entries",
     "size": "size",
 }
+_decrypt_with = click.option(
+    "--decrypt-with",
+    default="",
+    metavar="KEYRING",
+    help="The keyring for an encrypted backup.  [default: storage.keyring]",
+)
 
 
 @click.group(cls=CliGroup)
@@ -56,6 +62,11 @@ def snapshot() -> None:
     metavar="TYPE",
     help="With --data: leave out the resources of a type whose machine is lost.",
 )
+@click.option(
+    "--encrypt-for",
+    metavar="PUBLIC_KEY",
+    help="Encrypt it for a key of `folkmoot keyring show`.  [default: the server's, if it has one]",
+)
 @click.pass_obj
 def save(
     options: Options,
@@ -65,6 +76,7 @@ def save(
     machines: tuple[str, ...],
     before: int | None,
     lost: tuple[str, ...],
+    encrypt_for: str | None,
 ) -> int:
     """Save a backup to FILE, while the cluster serves.
 
@@ -81,18 +93,29 @@ def save(
 
     if directory is not None:
         kinds = [load_machine(text) for text in machines]
-        saved = save_offline(options, file, directory, kinds, force=force, before=before, lost=lost)
+        saved = save_offline(
+            options,
+            file,
+            directory,
+            kinds,
+            force=force,
+            before=before,
+            lost=lost,
+            encrypt_for=encrypt_for,
+        )
     elif before is not None or lost:
         name = "--without-type" if lost else "--before"
         raise click.UsageError(f"{name} goes with --data: a cluster that serves is saved whole")
     else:
-        saved = anyio.run(lambda: save_online(options, file, force=force))
+        saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
     data = saved.as_data()
     if options.out.is_terminal:
         text = (
             f"{file}: {size(data['size_bytes'])} up to index {data['index']}, "
             f"{data['resources']} resources, {data['entries']} entries"
         )
+        if data["key"]:
+            text += f", encrypted for key {data['key']}"
     else:
         text = f"{file}\t{data['index']}\t{data['size_bytes']}"
     options.out.show(data, text)
@@ -108,8 +131,9 @@ def save(
 
 @snapshot.command()
 @click.argument("file", type=click.Path(path_type=Path))
+@_decrypt_with
 @click.pass_obj
-def inspect(options: Options, file: Path) -> int:
+def inspect(options: Options, file: Path, decrypt_with: str) -> int:
     """Verify all of the backup FILE, and show what is in it.
 
     Each hash and each record is checked; damage is told with its offset, and exits with 74. In a
@@ -120,7 +144,7 @@ def inspect(options: Options, file: Path) -> int:
     from folkmoot.cli.snapshot_restore import open_backup
     from folkmoot.core.snapshot.contents import survey
 
-    backup = open_backup(file)
+    backup = open_backup(file, decrypt_with or options.load().node.storage.keyring)
     with progress(options, "verifying", backup.size_bytes) as bar:
         bar.finish(backup.verify())
     description = backup.description()
@@ -184,6 +208,7 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
     metavar="N",
     help="How far indexes, so tokens and versions, are moved up.  [default 1000000000]",
 )
+@_decrypt_with
 @click.pass_obj
 def restore(
     options: Options,
@@ -197,6 +222,7 @@ def restore(
     machines: tuple[str, ...],
     embedded: bool,
     bump: int | None,
+    decrypt_with: str,
 ) -> int:
     """Make the data directory of one member of a NEW cluster from the backup FILE.
 
@@ -220,7 +246,7 @@ def restore(
         options, node_id, cluster, data_dir, members, assignments, address, embedded=embedded
     )
     kinds = [load_machine(text) for text in machines]
-    made = restore_member(options, file, config, kinds, bump or BUMP)
+    made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
     data = made.as_data()
     text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
     if options.out.is_terminal:

@@ -23,7 +23,9 @@ from folkmoot.core.snapshot.new_cluster import Beginning, beginning
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.backup_file import Backup
+from folkmoot.core.storage.encrypted_backup import decrypting
 from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.restored_directory import FirstContent, write_directory
 from folkmoot.primitives import BUILTIN_MACHINES
 
@@ -70,29 +72,37 @@ def restore(
     machines: Sequence[type[Machine]],
     bump: int,
     succeeds: Sequence[bytes] = (),
+    decrypt_with: str = "",
 ) -> Restored:
-    """Do all of it (see `beginning`)."""
+    """Do all of it (see `beginning`). `decrypt_with` is the backup's keyring, if it is another."""
     assert config.data_dir is not None, "no directory to restore into"
     directory = Path(config.data_dir)
     _refuse_existing(directory)
-    backup = open_backup(path)
+    keyring = Keyring.load(config.storage.keyring)
+    backup = open_backup(path, decrypt_with or config.storage.keyring)
+    if decrypt_with and not keyring.keys:
+        options.notice(f"{directory} will not be encrypted: storage.keyring is not set")
     state = verified(options, backup, config, Registry.of([*BUILTIN_MACHINES, *machines]))
     members = config.members or (config.member(),)
     begun = beginning(backup.table, backup.id, state, members, config.cluster, bump, succeeds)
     content = first_content(config, begun)
     try:
         _check_room(directory, backup)
-        _build(options, directory, backup, content)
+        _build(options, directory, backup, content, keyring)
     except StorageFull as error:
         raise NoRoomToRestore(f"{directory} cannot be made: {Exception.__str__(error)}") from error
     return Restored(directory, content, state)
 
 
-def open_backup(path: Path) -> Backup:
+def open_backup(path: Path, keyring: str) -> Backup:
     """Open a backup. Raises UsageError where there is no file, StorageCorrupt where it is none."""
     if not path.is_file():
         raise UsageError(f"{path} is no file")
-    return Backup.open(DirectoryFiles(path.absolute().parent), path.name)
+    files = DirectoryFiles(path.absolute().parent, Keyring.load(keyring))
+    try:
+        return Backup.open(decrypting(files, path.name), path.name)
+    except KeyMissing as error:
+        raise KeyMissing(f"{Exception.__str__(error)}, or name one with --decrypt-with") from None
 
 
 def verified(
@@ -145,9 +155,11 @@ def _check_room(directory: Path, backup: Backup) -> None:
         )
 
 
-def _build(options: Options, directory: Path, backup: Backup, content: FirstContent) -> None:
+def _build(
+    options: Options, directory: Path, backup: Backup, content: FirstContent, keyring: Keyring
+) -> None:
     beside = directory.absolute().with_name(directory.absolute().name + SUFFIX)
-    with _built_beside(beside) as files:
+    with _built_beside(beside, keyring) as files:
         with progress(options, "writing", backup.table.size_bytes) as bar:
             bar.finish(write_directory(files, backup, content))
         _refuse_existing(directory)
@@ -162,9 +174,9 @@ def _build(options: Options, directory: Path, backup: Backup, content: FirstCont
 
 
 @contextmanager
-def _built_beside(path: Path) -> Iterator[DirectoryFiles]:
+def _built_beside(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
     """Hold an empty directory in the block; what is left of it behind the block is removed."""
-    files = DirectoryFiles(path)
+    files = DirectoryFiles(path, keyring)
     try:
         files.lock()
         strange = sorted({*os.listdir(path)} - _OURS)

@@ -37,7 +37,9 @@ from folkmoot.core.snapshot.backups import READ_BYTES_MAX, SILENCE_S
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.backup_file import BackupResource, BackupWriter
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.encrypted_backup import encrypting
+from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.keyring import PublicKey
 from folkmoot.core.version import __version__
 from folkmoot.url import addresses_of
 
@@ -66,6 +68,8 @@ class Saved:
     file: Path
     writer: BackupWriter
     found: Survey
+    public: PublicKey | None
+    """What it is encrypted for."""
     log_entries: int | None = None
     """Of the log that was applied for it, committed or not; None for one of a running cluster."""
     left_out: Sequence[str] = ()
@@ -84,6 +88,7 @@ class Saved:
             "resources": len(self.found.resources),
             "entries": sum(one.entries for one in self.found.resources.values()),
             "sessions": self.found.sessions,
+            "key": self.public.id.hex() if self.public else None,
             "log_entries": self.log_entries,
             "left_out": list(self.left_out),
         }
@@ -92,9 +97,10 @@ class Saved:
 class SaveTarget:
     """The file to be written, by way of its partial one."""
 
-    def __init__(self, path: Path, *, force: bool) -> None:
+    def __init__(self, path: Path, *, force: bool, encrypt_for: str | None) -> None:
         """Raises UsageError for a place that cannot be written to, or a file that is there."""
         self.path = path
+        self.public = PublicKey.parse(encrypt_for) if encrypt_for is not None else None
         self._force = force
         if not path.parent.is_dir():
             raise UsageError(f"{path.parent} is no directory")
@@ -108,10 +114,15 @@ class SaveTarget:
         if self.path.exists() and not self._force:
             raise UsageError(f"{self.path} is there already; --force replaces it")
 
-    def begin(self, table: bytes) -> BackupWriter:
-        """Begin to write. Raises NoRoom at once where it will not fit."""
+    def begin(self, table: bytes, public_key: str, file_keys: list[list[bytes]]) -> BackupWriter:
+        """Begin to write an archive. Raises NoRoom at once where it will not fit."""
+        if self.public is None and public_key:
+            self.public = PublicKey.parse(public_key)
+        files: Files = self.files
+        if self.public is not None:
+            files = encrypting(files, self.public, dict(file_keys))
         with self._naming_itself():
-            writer = BackupWriter(self.files, self.partial, table)
+            writer = BackupWriter(files, self.partial, table)
         needed, free = writer.table.size_bytes, self.files.free_bytes()
         if needed > free:
             raise NoRoomToSave(f"{self.path} will take {needed} bytes, and {free} are free there")
@@ -160,9 +171,9 @@ class SaveTarget:
 
 
 @contextmanager
-def target(path: Path, *, force: bool) -> Iterator[SaveTarget]:
+def target(path: Path, *, force: bool, encrypt_for: str | None) -> Iterator[SaveTarget]:
     """Write a file in the block: complete behind it, or gone."""
-    found = SaveTarget(path, force=force)
+    found = SaveTarget(path, force=force, encrypt_for=encrypt_for)
     try:
         yield found
     finally:
@@ -172,16 +183,17 @@ def target(path: Path, *, force: bool) -> Iterator[SaveTarget]:
 # -- from a running cluster ------------------------------------------------------------------------
 
 
-async def save_online(options: Options, path: Path, *, force: bool) -> Saved:
+async def save_online(
+    options: Options, path: Path, *, force: bool, encrypt_for: str | None = None
+) -> Saved:
     """Save from the leader."""
-    with target(path, force=force) as file:
+    with target(path, force=force, encrypt_for=encrypt_for) as file:
         view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
         leader = view.leader
         if leader is None:
             raise NoLeader(f"{view.up} of {len(view.members)} members answer, and none leads")
         async with conversation(leader.client_address, timeout_s=options.timeout) as talk:
-            table = await _prepared(options, talk)
-            writer = _begin(file, talk, table)
+            writer = _begin(file, talk, await _prepared(options, talk))
             with progress(options, "saving", writer.table.size_bytes) as bar:
                 async for number, data in _chunks(talk, writer):
                     file.append(writer, number, data)
@@ -190,25 +202,24 @@ async def save_online(options: Options, path: Path, *, force: bool) -> Saved:
         found = await _read_back(options, writer)
         cluster = view.best.get("cluster")
         file.finish(writer, f"{_who()}, from node {leader.node_id} of cluster {cluster!r}", found)
-    return Saved(path, writer, found)
+    return Saved(path, writer, found, file.public)
 
 
-def _begin(file: SaveTarget, talk: Conversation, table: bytes) -> BackupWriter:
+def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> BackupWriter:
     try:
-        return file.begin(table)
+        return file.begin(ready["table"], ready.get("public_key", ""), ready.get("file_keys", []))
     except RemoteProtocolError as error:
         raise RemoteProtocolError(f"{talk.address}: {Exception.__str__(error)}") from None
 
 
-async def _prepared(options: Options, talk: Conversation) -> bytes:
-    """Have the server compact up to what is acknowledged now; return the table of its snapshot."""
+async def _prepared(options: Options, talk: Conversation) -> dict[str, Any]:
+    """Have the server compact up to what is acknowledged now; return its table and keys."""
     index = await talk.index_now()
     say_at: float = anyio.current_time() + SAY_AFTER_S
     while True:
-        answer = await talk.ask("snapshot_begin", index)
+        answer: dict[str, Any] = await talk.ask("snapshot_begin", index)
         if answer["phase"] == "ready":
-            table: bytes = answer["table"]
-            return table
+            return answer
         if anyio.current_time() >= say_at:
             options.notice(f"waiting for the server to compact up to index {index}")
             say_at = float("inf")
@@ -264,6 +275,7 @@ def save_offline(
     force: bool,
     before: int | None,
     lost: Collection[str] = (),
+    encrypt_for: str | None = None,
 ) -> Saved:
     """Save all that a stopped member has: its snapshot and the log behind that.
 
@@ -272,7 +284,7 @@ def save_offline(
     without a machine, whose resources are.
     """
     with (
-        target(path, force=force) as file,
+        target(path, force=force, encrypt_for=encrypt_for) as file,
         file.scratch() as scratch,
         stopped_member(options, directory, machines, scratch) as member,
     ):
@@ -281,11 +293,11 @@ def save_offline(
         left_out += replayed(options, member, lost)
         archive = member.store.archive()
         assert archive is not None, f"{directory} was compacted to {member.store.compaction}"
-        writer = file.begin(archive.encoded)
+        writer = file.begin(archive.encoded, archive.public_key, archive.file_keys)
         _copy(options, file, archive, writer)
         counted = anyio.run(_read_back, options, writer)
         file.finish(writer, f"{_who()}, from {directory}", counted)
-        return Saved(path, writer, counted, entries, left_out)
+        return Saved(path, writer, counted, file.public, entries, left_out)
 
 
 def _copy(options: Options, file: SaveTarget, archive: Archive, writer: BackupWriter) -> None:

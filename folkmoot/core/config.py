@@ -125,6 +125,10 @@ class StorageConfig:
     """
     transfer_bytes_per_s: int = _number(16 << 20, 1 << 10, 1 << 40)
     """A server sends snapshots no faster, to all followers and into all backups together."""
+    keyring: str = attrs.field(default="", validator=_text)
+    """The file with the keys that encrypt log, snapshots and backups, as `folkmoot keyring init`
+    makes it; the same keys on all members. Empty: nothing on the disk is encrypted.
+    """
     fsync: bool = True
     """False only for tests and measurements: an acknowledgement then survives no power cut."""
     inline_sync_max_s: float = _number(0.002, 0.0, 0.1)

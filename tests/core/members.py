@@ -88,6 +88,7 @@ class Desk:
         self.boundary_from = store.boundary_from
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
+        self.stale_index = store.stale_index
         self.received: Callable[[], StoredSnapshot] = store.incoming.read_back
         self.free_bytes = store.free_bytes
         self.status = store.status

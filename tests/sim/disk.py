@@ -19,6 +19,7 @@ from folkmoot.core.identity import Identity
 from folkmoot.core.raft import Write
 from folkmoot.core.snapshot.jobs import Job
 from folkmoot.core.snapshot_data import Frozen
+from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
@@ -26,6 +27,8 @@ from tests.sim.housekeeping import SimHousekeeping, Then
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
+
+KEYS = [Key(bytes([number]) * 32) for number in range(3)]
 
 
 class SimDisk:
@@ -49,6 +52,11 @@ class SimDisk:
         """
         self._queue, self.is_busy = [], False
         self.housekeeping = SimHousekeeping(self, random.Random(self.rng.random()))
+        options = self.member.world.options
+        if options.encrypts:
+            # Where servers compact, each start may be a rotation.
+            keys = self.rng.sample(KEYS, len(KEYS)) if options.compacts else KEYS
+            self.files.keyring = Keyring(keys, random_bytes=self.member.world.salts.randbytes)
         with self._faults() as whole:
             self.store = LogStore.open(self.files, config, identity)
             whole.append(True)
@@ -120,6 +128,10 @@ class SimDisk:
     def wants_cleaning(self) -> bool:
         """Whether another compaction, at the same index, would make room."""
         return self.store.wants_cleaning()
+
+    def stale_index(self) -> int:
+        """The highest index of a file that lacks the current key."""
+        return self.store.stale_index()
 
     def compact(self, frozen: Frozen, then: Then) -> None:
         """Compact beside the loop."""

@@ -15,6 +15,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
+import attrs
+
 from tests.sim import planted_across, planted_compaction, planted_members, scripts
 from tests.sim.options import Options
 from tests.sim.planted import PLANTED, planted
@@ -165,13 +167,18 @@ BY_SCRIPT: dict[str, tuple[Script | None, dict[str, float], str]] = {
 def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
     """What is simulated to show a bug."""
     if bug in BY_SEED:
-        return Options.draw(seed, changes="nothing"), None
+        return _plain(seed, "nothing"), None
     if bug in BY_CHANGES_OF_MEMBERS:
-        return Options.draw(seed, changes="members"), None
+        return _plain(seed, "members"), None
     if bug in BY_MIX_UPS:
-        return Options.draw(seed, changes="mix-ups"), None
+        return _plain(seed, "mix-ups"), None
     script, fields, _ = BY_SCRIPT[bug]
     return Options(seed=seed, **fields), script  # type: ignore[arg-type]
+
+
+def _plain(seed: int, changes: str) -> Options:
+    """The stored seeds were found without encryption, which changes the course of a run."""
+    return attrs.evolve(Options.draw(seed, changes=changes), encrypts=False)
 
 
 def is_caught(bug: str, seed: int) -> bool:

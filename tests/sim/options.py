@@ -71,6 +71,8 @@ class Options:
     sync_s: float = 0.001
     slow_disk_rate: float = 0.0
     disk_failure_rate: float = 0.0
+    encrypts: bool = False
+    """Disks are encrypted; where servers compact, keys are rotated as well."""
 
     # compaction
     compacts: bool = False
@@ -258,6 +260,7 @@ class Options:
             mending=maybe.rate(0.7, 0.2, 0.9),
             primitive_rate=Maybe(random.Random(f"folkmoot primitives {seed}")).rate(0.5, 1.0, 8.0),
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
+            encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),
         )
         drawn = random.Random(f"folkmoot changes of members {seed}").random()
         drawn_changes = "mix-ups" if drawn < 0.2 else "members" if drawn < 0.5 else "nothing"

@@ -24,6 +24,7 @@ from folkmoot.core.raft import Role
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
+from tests.core.storage.nonces import watched_nonces
 from tests.sim.checks import Checker, Checks, Violation
 from tests.sim.checks.catalogue import CHECKERS
 from tests.sim.checks.consensus import StateMachineSafety
@@ -91,6 +92,7 @@ class Simulation:
         self.exactly_once = self.checker(ExactlyOnce)
         self.is_healing = False
         self._script = script
+        self.salts = self.random("salts")
         self._world_rng = self.random("world")
         self.members: dict[NodeId, Member] = {}
         self.by_address: dict[str, Member] = {}
@@ -350,7 +352,7 @@ def simulate(options: Options, script: Script | None = None, *, tail: int = 60) 
     """Run to the end. Raises Failure, with the line that replays it, for whatever goes wrong."""
     simulation = Simulation(options, script)
     try:
-        with scaled(options):
+        with scaled(options), watched_nonces():
             return simulation.run().outcome()
     except Exception as error:
         scripted = "" if script is None else f" with script {getattr(script, '__name__', script)}"

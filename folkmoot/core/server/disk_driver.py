@@ -45,6 +45,7 @@ class DiskDriver:
         self.boundary_from = store.boundary_from
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
+        self.stale_index = store.stale_index
         self.post = self._housekeeping.post
         self.answers = self._housekeeping.done
         """Those to what was posted beside the log, until `take_answers`."""

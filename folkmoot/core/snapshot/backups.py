@@ -138,7 +138,9 @@ class Backups:
         if index == backup.index and not backup.was_there:
             backup.came_at = now
         if backup.reader is not None and backup.reader.index >= index:
-            reply({"phase": "ready", "table": backup.reader.archive.encoded})
+            archive = backup.reader.archive
+            keys = {"public_key": archive.public_key, "file_keys": archive.file_keys}
+            reply({"phase": "ready", "table": archive.encoded, **keys})
             return
         if self._is_covered(index) and not backup.is_opening:
             self._release(backup)

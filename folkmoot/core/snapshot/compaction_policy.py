@@ -17,6 +17,9 @@ wait for it to fill.
 A compaction rewrites no more files than the disk has room for. If others are worth it, the next one
 follows at the same index, with nothing frozen for it: so deletes become room on a disk that is low.
 
+STALE files lack the current key of the keyring. A server that starts with some, or receives some,
+compacts until they are gone: that is how a key is rotated, and how encryption is turned on.
+
 THE LOG below S is not needed by this server. It is kept for followers that lag: `log_keep_bytes`
 of it always, up to `log_keep_bytes_max` while one that answers needs it, nothing while the disk is
 low. One member that is away for a day does not hold it (bugs E10), and one that receives the
@@ -62,6 +65,9 @@ class CompactionPort(Protocol):
     def wants_cleaning(self) -> bool:
         """Whether another compaction, at the same index, would turn what is dead into room."""
 
+    def stale_index(self) -> int:
+        """The highest index of a file that lacks the current key; 0 if there is none."""
+
     def compact(self, frozen: Frozen, then: Callable[[int | None], None]) -> None:
         """Compact beside the loop; `then` gets the bytes of records, or None if it was given up."""
 
@@ -106,6 +112,7 @@ class CompactionPolicy:
         """A compaction was begun since the disk became low."""
         self._may_be_unclean = False
         """A compaction was done, and it was not asked yet whether another would make room."""
+        self._replace_stale(above=0)
 
     # -- freezing ------------------------------------------------------------------------------
 
@@ -120,6 +127,14 @@ class CompactionPolicy:
             return True
         self._wanted = max(self._wanted, index)
         return False
+
+    def _replace_stale(self, *, above: int) -> None:
+        """Ask for one more compaction if a stale file reaches beyond an index.
+
+        Not for the index of that file: its entries may still be cut off.
+        """
+        if self._storage.stale_index() > above:
+            self.want(self.index + 1)
 
     @property
     def is_short_of_room(self) -> bool:
@@ -200,6 +215,7 @@ class CompactionPolicy:
         self._may_be_unclean = True
         self._threshold = max(self._config.compaction_log_bytes, records_bytes)
         self._trim_at = 0.0
+        self._replace_stale(above=index)  # what is below goes by trimming and cleaning
 
     # -- giving log up -------------------------------------------------------------------------
 
@@ -303,6 +319,7 @@ class CompactionPolicy:
         self.is_stopped = self._is_running = False
         self._handed = self._retry_at = None
         self._applied_bytes = 0
+        self._replace_stale(above=0)
 
 
 def encode_members(configuration: Configuration) -> bytes:

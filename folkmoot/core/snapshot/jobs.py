@@ -25,6 +25,9 @@ class ArchivePort(Protocol):
     encoded: bytes
     """The table's bytes."""
     id: bytes
+    public_key: str
+    file_keys: list[list[bytes]]
+    """Both are for a backup, and empty without encryption at rest."""
 
     def read(self, file_number: int, offset: int, size_bytes: int) -> bytes:
         """Return bytes of a file."""

@@ -38,6 +38,12 @@ class Archive:
         self._entries = manifest.files
         self._names = [file_name(entry.kind, entry.file_id) for entry in self._entries]
         store.pin(self._entries)
+        self._headers = [read_header(files, name) for name in self._names]
+        keys, ciphers = files.keyring.keys, [header.cipher for header in self._headers]
+        self.public_key = str(keys[-1].public) if keys else ""
+        """What a backup of it is encrypted for, unless another is named; empty without keys."""
+        self.file_keys = [[one.stamp, one.key] for one in ciphers if one.stamp]
+        """Stamp and key of each encrypted file, for a backup. They open no other file."""
         self.table = ArchiveTable(
             manifest.cluster_id,
             manifest.epoch,
@@ -74,5 +80,5 @@ class Archive:
 
     def _described(self, at: int) -> ArchiveFile:
         """Name a file as its maker does: that is what its header says."""
-        header = read_header(self._files, self._names[at])
+        header = self._headers[at]
         return ArchiveFile(header.node_id, attrs.evolve(self._entries[at], file_id=header.file_id))

@@ -33,7 +33,7 @@ import attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
 from folkmoot.core.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.snapshot_file import read_records, verified_bytes
+from folkmoot.core.storage.snapshot_file import read_blocks, read_records, verified_bytes
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 from folkmoot.transport.codec import pack, unpack
 
@@ -267,6 +267,16 @@ class Backup:
         for offset in range(0, end, READ_BYTES):
             yield parts.read(_part(file_number), offset, min(READ_BYTES, end - offset))
 
+    @property
+    def has_encrypted_files(self) -> bool:
+        """Whether files in it were encrypted on the server that it was saved from."""
+        return bool(self._files.keyring.file_keys)
+
+    def blocks(self, file_number: int) -> Iterator[tuple[int, int, bytes]]:
+        """Yield (kind, count, body) of each block of one of the files, decrypted."""
+        entry = self.table.files[file_number].entry
+        return read_blocks(self._parts().as_files(), _part(file_number), entry)
+
     def state_records(self) -> Iterator[list[tuple[int, int, bytes]]]:
         """Yield the records of the state file, the liveness among them, block by block."""
         return self._parts().state_records()
@@ -307,6 +317,7 @@ class _BackupFiles:
     """The files in a backup, as if each lay by itself: what reading of `Files` needs, no more."""
 
     def __init__(self, files: Files, name: str, table: ArchiveTable, first: int) -> None:
+        self.keyring = files.keyring
         self._files = files
         self._name = name
         self._table = table

@@ -205,6 +205,7 @@ class Compaction:
             self._files.free_bytes(),
             self.log_bytes + self._store.state_bytes,
             merges=bool(self._segments),
+            stale=self._store.stale_among(self._old),
         )
 
     def _copy(self) -> Iterator[None]:
@@ -262,7 +263,7 @@ class Compaction:
             start, end = segment.span(live[at], _RAW_BYTES)
             data = self._files.read(segment.name, start, end - start)
             where = self._files.describe(segment.name)
-            for batch in read_records(data, segment.tag, start, where):
+            for batch in read_records(data, segment, start, where):
                 if at < len(live) and batch.last_index >= live[at]:
                     at = yield from self._copy_batch(batch, live, at)
             self._copied = 0

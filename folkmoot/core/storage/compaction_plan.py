@@ -55,12 +55,14 @@ def to_rewrite(
     written_bytes: int,
     *,
     merges: bool,
+    stale: Set[int] = frozenset(),
 ) -> set[int]:
     """Return the positions of the files to be rewritten, as far as there is room for them.
 
     `free_bytes` are free on the disk, of which `written_bytes` are needed for what else the
     compaction writes. As others use the disk as well, only half of the rest is taken, or what one
-    file needs. `merges`: also runs of small neighbours, which are to become one file.
+    file needs. `merges`: also runs of small neighbours, which are to become one file. The files at
+    `stale` lack the current key, and are rewritten however much of them lives.
     """
     room_bytes = max(0, free_bytes - config.log_room_bytes - written_bytes)
     lacking_bytes = CLEAR_FACTOR * config.reserve_bytes - free_bytes
@@ -69,8 +71,8 @@ def to_rewrite(
     for at in sorted(range(len(files)), key=lambda at: _live_share(files[at])):
         one = files[at]
         dead_share = LEAST_DEAD_SHARE if lacking_bytes > 0 else config.compaction_dead_share
-        if not _pays(one, dead_share):
-            break
+        if not _pays(one, dead_share) and at not in stale:
+            continue
         copy_bytes = _copied(one)
         if copy_bytes > (room_bytes // 2 - copied_bytes if copied_bytes else room_bytes):
             continue

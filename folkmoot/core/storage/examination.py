@@ -19,8 +19,10 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.log_write import HardState
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest
+from folkmoot.core.storage.cipher import FORGED
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import Slot
+from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest
 from folkmoot.core.storage.recovery import any_but_zero, highest_claim, walk
 from folkmoot.core.storage.segment import SUBDIR, Segment, first_index_of, segment_name
@@ -100,7 +102,10 @@ class Examination:
 
 
 def examine(files: Files) -> Iterator[Examination]:
-    """Read everything; yields the examination after each step, and the last one is complete."""
+    """Read everything; yields the examination after each step, and the last one is complete.
+
+    Raises KeyMissing: that is no damage, and must not be reported as such.
+    """
     seen = Examination()
     _examine_manifest(files, seen)
     yield seen
@@ -195,6 +200,8 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
     try:
         data = files.read(name)
         segment = Segment.load(files, entry, term, len(data))
+    except KeyMissing:
+        raise
     except StorageError as error:
         seen.found(name, 0, str(error))
         return
@@ -210,6 +217,8 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
         if why or ends != (entry.end, entry.chain, entry.last_index):
             ended = f"it ends with index {segment.last_index}, MANIFEST says {entry}"
             seen.found(name, segment.end, why or ended)
+    elif why == FORGED:
+        seen.found(name, segment.end, why)
     elif why:
         _examine_tail(seen, name, segment, data, why)
 
@@ -268,6 +277,8 @@ def _examine_snapshot(files: Files, seen: Examination) -> Iterator[Examination]:
         yield seen
         for _ in source.items():
             yield seen
+    except KeyMissing:
+        raise
     except StorageError as error:
         yield from _examine_files(files, seen)
         if len(seen.findings) == before:  # each file verifies, and they do not fit together

@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 
 if TYPE_CHECKING:
     from folkmoot.core.storage.directory_lock import DirectoryLock
@@ -51,6 +52,9 @@ class Files(Protocol):
     """The operations of a disk that the storage needs. Each method raises StorageError
     (StorageFull).
     """
+
+    keyring: Keyring
+    """The keys that go with this directory. The formats use them; the port stores what it gets."""
 
     def describe(self, name: str) -> str:
         """Return `name` as an operator would look for it. For messages."""
@@ -126,10 +130,11 @@ class DirectoryFiles:
     _pwrite = staticmethod(os.pwrite)
     """Overridden by a test that writes short."""
 
-    def __init__(self, root: str | os.PathLike[str]) -> None:
+    def __init__(self, root: str | os.PathLike[str], keyring: Keyring = NO_KEYS) -> None:
         """Make the directory (and its parents) where it is missing. Nothing is locked yet."""
         if sys.platform == "win32":
             raise StorageError(f"{root}: a data directory needs Linux or macOS")
+        self.keyring = keyring
         self._root = Path(root)
         self._process = 0
         """Which has locked it."""
@@ -175,6 +180,11 @@ class DirectoryFiles:
         from folkmoot.core.storage.directory_lock import DirectoryLock
 
         assert self._lock is None, f"{self.root} is already locked by this object"
+        # An empty directory was made for us. One that is another user's, a volume say, keeps its
+        # mode: what is made in it is private all the same.
+        with contextlib.suppress(OSError):
+            if not os.listdir(self.root):
+                self.root.chmod(0o700)
         try:
             self._lock, self._process = DirectoryLock(self.root), os.getpid()
         except OSError as error:

@@ -27,6 +27,7 @@ import attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageFull
 from folkmoot.core.snapshot_files import ArchiveFile, ArchiveTable, SnapshotFileEntry, archive_id
 from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.snapshot_file import SUBDIR as PREFIX
 from folkmoot.core.storage.snapshot_file import file_name, read_header, verified_bytes
 from folkmoot.core.storage.snapshot_store import SnapshotStore
@@ -233,7 +234,7 @@ class Incoming:
         name = _part(one)
         try:
             size_bytes = verified_bytes(self._files, name, one.entry)
-        except StorageCorrupt:
+        except (StorageCorrupt, KeyMissing):  # nothing of it was promised
             size_bytes = 0
         self._files.truncate(name, size_bytes)
         # What was read may be in memory only, and called clean after a failed sync: a sync alone
@@ -277,7 +278,7 @@ def take_back(files: Files, names: Sequence[str]) -> list[str]:
     for name in names:
         try:
             header = read_header(files, name)
-        except StorageCorrupt:
+        except (StorageCorrupt, KeyMissing):
             continue
         one = wanted.get((header.node_id, header.file_id))
         if one is None or _whole(one).rpartition("/")[2] in present:

@@ -8,6 +8,7 @@ the machine.
 
     known_faults    magic 8 bytes | crc32 u32 of all behind it | msgpack: [[index, resource, call,
                     error], ...]
+    encrypted       another magic | crc32 | stamp | an envelope of the same: a call may name a key
 
 Who drives it: an offline command writes it, while the directory is locked; `LogStore` reads it.
 """
@@ -20,25 +21,33 @@ from collections.abc import Sequence
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.fault_record import Fault
+from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES
 from folkmoot.core.storage.files import Files
 from folkmoot.transport.codec import pack, unpack
 
 NAME = "known_faults"
 _NEW_NAME = "known_faults.new"
 _MAGIC = b"FMFAULT1"
+_ENCRYPTED_MAGIC = b"FMFAULT2"
 _HEAD = struct.Struct("<8sI")
 
 
 def read_known_faults(files: Files) -> list[Fault]:
-    """Return what is marked in a data directory. Raises StorageCorrupt."""
+    """Return what is marked in a data directory. Raises StorageCorrupt, KeyMissing."""
     if NAME not in files.list():
         return []
     data = files.read(NAME)
     try:
         magic, crc = _HEAD.unpack_from(data)
-        if magic != _MAGIC or crc != zlib.crc32(data[_HEAD.size :]):
+        if magic not in (_MAGIC, _ENCRYPTED_MAGIC) or crc != zlib.crc32(data[_HEAD.size :]):
             raise ValueError("the checksum differs")
-        return [Fault(*fields) for fields in unpack(data[_HEAD.size :])]
+        body, cipher = data[_HEAD.size :], PLAIN
+        if magic == _ENCRYPTED_MAGIC:
+            cipher = files.keyring.cipher(magic, body[:STAMP_BYTES], files.describe(NAME))
+        plain = cipher.decrypt(0, body[len(cipher.stamp) :])
+        if isinstance(plain, str):
+            raise ValueError(plain)
+        return [Fault(*fields) for fields in unpack(plain)]
     except (struct.error, ValueError, TypeError, RemoteProtocolError) as error:
         raise StorageCorrupt(
             f"{files.describe(NAME)}, {len(data)} bytes: {error}; remove the file, and mark the "
@@ -46,13 +55,21 @@ def read_known_faults(files: Files) -> list[Fault]:
         ) from error
 
 
+def renew_known_faults(files: Files) -> None:
+    """Write the file again with the current key, if there is such a file."""
+    if NAME in files.list():
+        write_known_faults(files, read_known_faults(files))
+
+
 def write_known_faults(files: Files, faults: Sequence[Fault]) -> None:
     """Replace what is marked, durably. Cut short anywhere, the old list or the new one stands."""
-    body = pack([fault.pack() for fault in faults])
+    magic = _ENCRYPTED_MAGIC if files.keyring.keys else _MAGIC
+    cipher = files.keyring.new_cipher(magic)
+    body = cipher.stamp + cipher.encrypt(0, pack([fault.pack() for fault in faults]))
     if _NEW_NAME in files.list():
         files.unlink(_NEW_NAME)
     files.create(_NEW_NAME)
-    files.write(_NEW_NAME, 0, _HEAD.pack(_MAGIC, zlib.crc32(body)) + body)
+    files.write(_NEW_NAME, 0, _HEAD.pack(magic, zlib.crc32(body)) + body)
     files.sync(_NEW_NAME)
     files.release(_NEW_NAME)
     files.rename(_NEW_NAME, NAME)

@@ -28,6 +28,7 @@ really there.
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from types import TracebackType
 from typing import Any
@@ -46,7 +47,11 @@ from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.compaction_plan import to_rewrite
 from folkmoot.core.storage.files import Files, without_sync
 from folkmoot.core.storage.incoming_snapshot import Incoming
-from folkmoot.core.storage.known_faults import read_known_faults, write_known_faults
+from folkmoot.core.storage.known_faults import (
+    read_known_faults,
+    renew_known_faults,
+    write_known_faults,
+)
 from folkmoot.core.storage.recovery import Recovered, open_directory
 from folkmoot.core.storage.segment import Segment, read_batches
 from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
@@ -82,13 +87,18 @@ class LogStore:
         self.recovered = opened.recovered
         self.known_faults = read_known_faults(files)
         """What an operator has marked as broken."""
+        if files.keyring.keys:
+            # Records that a crash has lost used the nonces behind the log's end, and there may be
+            # no trace of them. So nothing is ever appended with the key of an earlier life.
+            self._log.renew()
+            renew_known_faults(files)
 
     @classmethod
     def open(cls, files: Files, config: StorageConfig, identity: Identity | None) -> LogStore:
         """Lock the directory, and create the log (which needs `identity`) or recover it.
 
         Raises DirectoryLocked, StorageCorrupt (nothing was cut or repaired), StorageError where the
-        directory belongs to another node, StorageFull. The lock is given up then.
+        directory belongs to another node, KeyMissing, StorageFull. The lock is given up then.
         """
         files.lock()
         try:
@@ -265,13 +275,29 @@ class LogStore:
     def wants_cleaning(self) -> bool:
         """Say whether another compaction, at the same index, would turn what is dead into room.
 
-        The last one had no room for it, or the disk has become low since. Safe in any thread.
+        The last one had no room for it, or the disk has become low since. Stale files count as
+        well. Safe in any thread.
         """
         snapshot = self.snapshot
         free_bytes, config = self.free_bytes(), self._config
+        files = snapshot.items_files
+        stale = snapshot.stale_among(files)
         return snapshot.is_loaded and bool(
-            to_rewrite(snapshot.items_files, config, free_bytes, snapshot.state_bytes, merges=False)
+            to_rewrite(files, config, free_bytes, snapshot.state_bytes, merges=False, stale=stale)
         )
+
+    def stale_index(self) -> int:
+        """Return the highest index of a file that lacks the current key, or 0. In any thread."""
+        return max([self._log.stale_index(), *(one.last_index for one in self.snapshot.stale())])
+
+    def bytes_by_key(self) -> dict[str, int]:
+        """Return how much of log and snapshot needs each key, or is "plain". In any thread."""
+        found: Counter[str] = Counter()
+        for one in self._log.segments:
+            found[one.cipher.key_id or "plain"] += one.end
+        for entry, key_id in self.snapshot.key_ids.items():
+            found[key_id or "plain"] += entry.end
+        return dict(found)
 
     def install(self, compaction: Compaction) -> None:
         """Make a finished compaction the snapshot. MANIFEST decides; `sweep` removes the rest."""
@@ -356,6 +382,8 @@ class LogStore:
             "size_bytes": self.size_bytes,
             "compaction_index": self.compaction.index,
             **self.snapshot.status(),
+            "key": self._files.keyring.current_id or None,
+            "bytes_by_key": self.bytes_by_key(),
             "failure": str(self._guard.failure or ""),
             "recovered": attrs.asdict(self.recovered),
             "counters": attrs.asdict(self.counters),

@@ -27,6 +27,7 @@ from collections.abc import Mapping
 import attrs
 
 from folkmoot.core.errors import DirectoryLocked, StorageError, StorageFull
+from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 
 _BLOCK_BYTES = 512
 UNLIMITED_BYTES = 1 << 62
@@ -145,7 +146,10 @@ class MemoryFiles:
     - a file's durable bytes are its bytes with `pending` undone, newest first.
     """
 
-    def __init__(self, contents: Mapping[str, bytes] | None = None) -> None:
+    def __init__(
+        self, contents: Mapping[str, bytes] | None = None, keyring: Keyring = NO_KEYS
+    ) -> None:
+        self.keyring = keyring
         self._names: dict[str, _Inode] = {}
         for name, data in (contents or {}).items():
             self._names[name] = _Inode(bytearray(data), len(data))

@@ -42,6 +42,7 @@ from folkmoot.core.identity import Identity
 from folkmoot.core.log_write import BEGINNING
 from folkmoot.core.storage import hard_state, manifest, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
+from folkmoot.core.storage.cipher import FORGED
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.incoming_snapshot import take_back
@@ -151,7 +152,7 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     owner = identity.directory_id, identity.node_id
     HardStateFile.create(files, *owner)
     entry = SegmentEntry(segment_id=1, first_index=1)
-    start_segment(files, Segment(entry, 0, 0, 0, *owner, config.segment_bytes))
+    start_segment(files, Segment(entry, 0, 0, 0, *owner, config.segment_bytes, files.keyring))
     files.sync_dir()
     made = Manifest(*owner, identity.bootstrap, (entry,))
     made = attrs.evolve(made, cluster_id=identity.cluster_id, is_founded=identity.is_founded)
@@ -291,6 +292,8 @@ def _load_active(
     where = files.describe(one.name)
     data = files.read(one.name)
     why = walk(one, data)
+    if why == FORGED:
+        raise corrupt(where, one.end, why)
     tail = data[one.end :]
     torn = None
     if why:
@@ -347,7 +350,7 @@ def walk(one: Segment, data: bytes) -> str:
         if size_bytes == 0:
             one.marked = not any_but_zero(data, offset + RECORD_BYTES)
             return "" if one.marked else "bytes behind a mark are not zero"
-        batch = segment.read_batch(data, offset, size_bytes)
+        batch = segment.read_batch(data, offset, size_bytes, one.cipher)
         if isinstance(batch, str):
             return batch
         if batch.first_index != one.last_index + 1 or batch.term < one.last_term:

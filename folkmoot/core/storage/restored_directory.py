@@ -26,7 +26,7 @@ from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.recovery import start_segment
 from folkmoot.core.storage.segment import Segment
-from folkmoot.core.storage.snapshot_blocks import encode_records
+from folkmoot.core.storage.snapshot_blocks import encode_block, encode_records
 from folkmoot.core.storage.snapshot_file import SUBDIR, SnapshotFileWriter, file_name
 
 _SYNC_BYTES = 4 << 20
@@ -64,9 +64,18 @@ def write_directory(
             written = entry.end
     for number in range(1, len(backup.table.files)):
         entry = attrs.evolve(backup.table.files[number].entry, file_id=first_id + number)
-        for size_bytes in _copy(files, backup, number, entry):
-            written += size_bytes
-            yield written
+        if files.keyring.keys or backup.has_encrypted_files:
+            # The new directory needs its own key and no other.
+            writer = SnapshotFileWriter(files, entry.kind, entry.file_id, entry.first_index, owner)
+            for block in backup.blocks(number):
+                writer.append(encode_block(*block))
+                written += writer.flush(_SYNC_BYTES)
+                yield written
+            entry = writer.close(entry.last_index)
+        else:
+            for size_bytes in _copy(files, backup, number, entry):
+                written += size_bytes
+                yield written
         entries.append(entry)
     files.sync_dir(SUBDIR)
     state = HardStateFile.create(files, *owner)
@@ -128,7 +137,7 @@ def _write_log(files: Files, content: FirstContent, owner: tuple[bytes, int]) ->
     """Write the log of one entry; return what MANIFEST says of it."""
     point = content.point
     entry = SegmentEntry(1, point.index + 1)
-    segment = Segment(entry, 0, 0, point.term, *owner, content.segment_bytes)
+    segment = Segment(entry, 0, 0, point.term, *owner, content.segment_bytes, files.keyring)
     start_segment(files, segment)
     segment.stage(content.batch, point.index)
     segment.flush(files)

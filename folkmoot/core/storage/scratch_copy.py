@@ -22,6 +22,7 @@ class OverlayFiles:
 
     def __init__(self, beneath: Files, above: Files) -> None:
         """`above` is an empty directory, and this object's alone."""
+        self.keyring = beneath.keyring
         self._beneath = beneath
         self._above = above
         self._changed: dict[str, bool] = {}

@@ -35,6 +35,8 @@ decide when to sync, to seal or to cut (`LogStore`), nor what a bad record means
   manifest has a valid header.
 - Bytes of a record are never overwritten with others. What is cut off (`LogStore` truncation) is
   left behind in a sealed segment beyond its end, and appending goes on in a new one.
+- An ENCRYPTED segment has version 2, a stamp behind `node_id`, and an envelope in place of each
+  batch (`cipher`). It is never appended to after it was opened again.
 
 Who drives it: `LogStore` and recovery.
 """
@@ -50,13 +52,16 @@ from collections.abc import Iterator, Sequence
 from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.log_write import LogPoint
+from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.manifest import SegmentEntry
 
 SUBDIR = "log"
 HEADER_BYTES = 512
 _MAGIC = b"FMSEGMNT"
 _VERSION = 1
+_ENCRYPTED_VERSION = 2
 _HEADER = struct.Struct("<8sIIQQQI4x16sQ")
 _RECORD = struct.Struct("<IIIQ")
 _CHECK = struct.Struct("<I")
@@ -124,12 +129,18 @@ class Segment:
 
     def __init__(
         self, entry: SegmentEntry, previous_id: int, previous_chain: int, last_term: int,
-        directory_id: bytes, node_id: int, capacity: int,
+        directory_id: bytes, node_id: int, capacity: int, keys: Keyring | Cipher,
     ) -> None:  # fmt: skip
-        body = _HEADER.pack(
-            _MAGIC, _VERSION, HEADER_BYTES, entry.segment_id, entry.first_index,
-            previous_id, previous_chain, directory_id, node_id,
-        ).ljust(HEADER_BYTES - _CHECK.size, b"\0")  # fmt: skip
+        """`keys` is the keyring for a new segment, and the cipher of one that exists."""
+        key_id = keys.current_id if isinstance(keys, Keyring) else keys.key_id
+        fields = _HEADER.pack(
+            _MAGIC, _ENCRYPTED_VERSION if key_id else _VERSION, HEADER_BYTES,
+            entry.segment_id, entry.first_index, previous_id, previous_chain, directory_id, node_id,
+        )  # fmt: skip
+        self.cipher = keys.new_cipher(fields) if isinstance(keys, Keyring) else keys
+        self.overhead_bytes = RECORD_BYTES + self.cipher.overhead_bytes
+        """What a record takes beside its batch."""
+        body = (fields + self.cipher.stamp).ljust(HEADER_BYTES - _CHECK.size, b"\0")
         crc = zlib.crc32(body)
         self.header = body + _CHECK.pack(crc)
         self.segment_id = entry.segment_id
@@ -161,7 +172,7 @@ class Segment:
 
     @classmethod
     def load(cls, files: Files, entry: SegmentEntry, last_term: int, capacity: int) -> Segment:
-        """Read the header; the index is still empty."""
+        """Read the header; the index is still empty. Raises StorageCorrupt, KeyMissing."""
         name = segment_name(entry.segment_id)
         data = files.read(name, 0, HEADER_BYTES)
         where = files.describe(name)
@@ -173,15 +184,19 @@ class Segment:
         magic, version, _, segment_id, first_index, previous_id, chain, directory_id, node_id = (
             _HEADER.unpack_from(data)
         )
-        if magic == _MAGIC and version != _VERSION:
+        if magic == _MAGIC and version not in (_VERSION, _ENCRYPTED_VERSION):
             raise StorageError(
-                f"{where}: format version {version}, this program knows {_VERSION}; "
+                f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "
                 "use the release that wrote this directory, or a newer one"
             )
         if (magic, segment_id, first_index) != (_MAGIC, entry.segment_id, entry.first_index):
             found = f"segment {segment_id} from index {first_index} ({magic!r})"
             raise corrupt(where, 0, f"{found} where the manifest lists {entry}")
-        return cls(entry, previous_id, chain, last_term, directory_id, node_id, capacity)
+        cipher = PLAIN
+        if version == _ENCRYPTED_VERSION:
+            stamp = data[_HEADER.size : _HEADER.size + STAMP_BYTES]
+            cipher = files.keyring.cipher(data[: _HEADER.size], stamp, where)
+        return cls(entry, previous_id, chain, last_term, directory_id, node_id, capacity, cipher)
 
     @property
     def point(self) -> LogPoint:
@@ -200,6 +215,8 @@ class Segment:
         """Put a batch behind the last one, for the next `flush`."""
         assert durable < batch.first_index, f"durable {durable} at batch {batch.first_index}"
         data = batch.data
+        if self.cipher is not PLAIN:  # saves a call in the hot path
+            data = self.cipher.encrypt(self.staged_end, data)
         frame, self.chain = encode_record(self.tag, self.chain, durable, data)
         self._parts += (frame, data)
         self._staged_firsts.append(batch.first_index)
@@ -238,7 +255,7 @@ class Segment:
         """Take a batch that recovery has read and verified at `offset` into the index."""
         assert offset == self.end == self.staged_end, f"{offset} {self.end} {self.staged_end}"
         self.offsets.append(offset)
-        self.end = self.staged_end = offset + RECORD_BYTES + len(batch.data)
+        self.end = self.staged_end = offset + self.overhead_bytes + len(batch.data)
         self.firsts.append(batch.first_index)
         self.chain = check
         self.last_index = batch.last_index
@@ -257,7 +274,7 @@ class Segment:
         found = decode_record(data, 0, self.tag)
         if isinstance(found, str):
             raise corrupt(where, start, found)
-        batch = read_batch(data, 0, found[0])
+        batch = read_batch(data, 0, found[0], self.cipher, start)
         if isinstance(batch, str):
             raise corrupt(where, start, batch)
         assert batch.last_index == index, f"cut after {index} inside a batch to {batch.last_index}"
@@ -290,22 +307,30 @@ class Segment:
         return self.offsets[at] if at < len(self.firsts) else self.end
 
 
-def read_batch(data: bytes, offset: int, size_bytes: int) -> Batch | str:
-    """Verify and decode the batch of a record at `offset`; or return why it does not verify."""
+def read_batch(
+    data: bytes, offset: int, size_bytes: int, cipher: Cipher = PLAIN, start: int = 0
+) -> Batch | str:
+    """Verify and decode the batch of a record at `offset`; or return why it does not verify.
+
+    `data` was read from `start` of the file on.
+    """
     body = offset + RECORD_BYTES
     if size_bytes > len(data) - body:
         return f"a batch of {size_bytes} bytes, {len(data) - body} are left"
+    plain = cipher.decrypt(start + offset, data[body : body + size_bytes])
+    if isinstance(plain, str):
+        return plain
     try:
-        batch = decode_batch(data[body : body + size_bytes])
+        batch = decode_batch(plain)
     except StorageCorrupt as error:
         return str(error)
-    if len(batch.data) != size_bytes:
+    if len(batch.data) != len(plain):
         return f"a batch of {len(batch.data)} bytes in a record of {size_bytes}"
     return batch
 
 
 def read_records(
-    data: bytes, tag: int, start: int, where: str, previous: int | None = None
+    data: bytes, segment: Segment, start: int, where: str, previous: int | None = None
 ) -> Iterator[Batch]:
     """Yield the batches of `data`, which was read from `start` on and holds whole records only.
 
@@ -313,14 +338,14 @@ def read_records(
     """
     offset = 0
     while offset < len(data):
-        found = decode_record(data, offset, tag)
+        found = decode_record(data, offset, segment.tag)
         if isinstance(found, str):
             raise corrupt(where, start + offset, found)
         size_bytes, before, _, check = found
         if previous is not None and before != previous:
             why = f"chained to {before:08x}, the record before is {previous:08x}"
             raise corrupt(where, start + offset, why)
-        batch = read_batch(data, offset, size_bytes)
+        batch = read_batch(data, offset, size_bytes, segment.cipher, start)
         if isinstance(batch, str):
             raise corrupt(where, start + offset, batch)
         yield batch
@@ -343,7 +368,7 @@ def read_batches(
         bytes_max -= end - start
         if start < end:
             data = files.read(one.name, start, end - start)
-            found += read_records(data, one.tag, start, files.describe(one.name))
+            found += read_records(data, one, start, files.describe(one.name))
         if end < one.end:
             break  # else a small batch of the next segment would fit, and leave a hole
     return found

@@ -32,7 +32,7 @@ from folkmoot.core.log_write import HardState
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.recovery import start_segment
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Segment, segment_name
+from folkmoot.core.storage.segment import HEADER_BYTES, SUBDIR, Segment, segment_name
 
 SMALL_SEGMENTS_MAX = 256
 """So many segments are enough log to keep, however small they are."""
@@ -107,7 +107,7 @@ class SegmentedLog:
                 f"batch of term {batch.term} behind term {active.last_term}, "
                 f"the hard state is {state}"
             )
-            if active.staged_end + RECORD_BYTES + len(batch.data) > active.capacity:
+            if active.staged_end + active.overhead_bytes + len(batch.data) > active.capacity:
                 self._make_room(len(batch.data))
                 active, durable = self.active, self.durable_index
             active.stage(batch, durable)
@@ -146,7 +146,7 @@ class SegmentedLog:
     def _make_room(self, batch_bytes: int) -> None:
         """Seal the active segment and start the next; or enlarge it, if it is empty."""
         self.flush()
-        needed = HEADER_BYTES + RECORD_BYTES + batch_bytes
+        needed = HEADER_BYTES + self.active.overhead_bytes + batch_bytes
         if self.active.firsts:
             self._seal(needed)
         else:
@@ -160,6 +160,15 @@ class SegmentedLog:
         if self.active.firsts:
             self.flush()
             self._seal(0)
+
+    def renew(self) -> None:
+        """Go on in a new segment, which takes the place of the active one if that is empty."""
+        old = self.active
+        if old.firsts:
+            self.roll()
+        else:
+            self._start_segment(self.manifest, self.segments[:-1], 0)
+            self._remove([old])
 
     def truncate_after(self, index: int) -> None:
         """Cut everything above `index`, which must end a batch."""
@@ -236,6 +245,7 @@ class SegmentedLog:
             manifest.directory_id,
             manifest.node_id,
             max(self._config.segment_bytes, needed),
+            self._files.keyring,
         )
         start_segment(self._files, new, allocated=allocated)
         sealed = tuple(one.entry(sealed=True) for one in keep)
@@ -267,6 +277,12 @@ class SegmentedLog:
         at = bisect_left(segments, index, key=_last_index)
         return segments[at].last_index if at < len(segments) else None
 
+    def stale_index(self) -> int:
+        """Return where the last segment ends that lacks the current key, or 0. In any thread."""
+        key_id = self._files.keyring.current_id
+        ends = (one.last_index for one in self.segments if one.cipher.key_id != key_id)
+        return max(ends, default=0)
+
     def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
         """Return up to where `trim` may go, or None where that is nowhere.
 
@@ -274,18 +290,21 @@ class SegmentedLog:
         none), but of that no more than `keep_bytes_max`. Safe in any thread.
 
         A small segment counts for more than it has: each backup may seal one, and they cost time.
+        A stale one stays only for a follower that needs it.
         """
         manifest, kept_bytes, least_bytes = (
             self.manifest,
             0,
             min(keep_bytes, keep_bytes_max) // SMALL_SEGMENTS_MAX,
         )
+        stale_index = self.stale_index()
         for one in reversed(self.segments):
             boundary = one.first_index - 1
             kept_bytes += max(one.end, least_bytes)
             if boundary <= manifest.start.index:
                 return None
-            is_enough = kept_bytes >= keep_bytes and (needed is None or boundary <= needed)
+            may_go = kept_bytes >= keep_bytes or boundary <= stale_index
+            is_enough = may_go and (needed is None or boundary <= needed)
             if boundary <= manifest.compaction.index and (
                 is_enough or kept_bytes >= keep_bytes_max
             ):

@@ -114,7 +114,7 @@ def encode_items(block: ItemsBlock) -> bytes:
             *block.operations,
         )
     )
-    return _encode_block(ITEMS_BLOCK, len(block), body)
+    return encode_block(ITEMS_BLOCK, len(block), body)
 
 
 def fits_behind(block: ItemsBlock, index: int, time: int) -> bool:
@@ -181,7 +181,7 @@ def encode_records(records: Sequence[Record]) -> bytes:
     parts: list[bytes] = []
     for kind, key, data in records:
         parts += (_RECORD.pack(kind, key, len(data)), data)
-    return _encode_block(RECORDS_BLOCK, len(records), b"".join(parts))
+    return encode_block(RECORDS_BLOCK, len(records), b"".join(parts))
 
 
 def decode_records(body: bytes, count: int) -> list[Record]:
@@ -206,7 +206,8 @@ def _column(code: str, values: Sequence[int]) -> bytes:
     return column.tobytes()
 
 
-def _encode_block(kind: int, count: int, body: bytes) -> bytes:
+def encode_block(kind: int, count: int, body: bytes) -> bytes:
+    """Put size, checksum, kind and count before a body."""
     size_bytes = _BLOCK.size + len(body)
     tail = _BLOCK.pack(size_bytes, 0, kind, count)[CRC_FROM:] + body
     return struct.pack("<II", size_bytes, zlib.crc32(tail)) + tail

@@ -19,6 +19,8 @@ decide what is kept (`compaction`), nor which files count (`manifest`).
   own behind them: LIVENESS, for each items file (its id is that file's first index), says
   what lives of it: msgpack [zlib of one byte per entry, parts as in the blocks]. It is frozen with
   the compaction index, never recomputed.
+- An ENCRYPTED file has version 2, a stamp behind `directory_id`, and an envelope in place of each
+  block (`cipher`).
 
 All integers are little-endian. Who drives it: `snapshot_output`,
 `stored_snapshot`, `archive`, `incoming`.
@@ -34,6 +36,7 @@ import attrs
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
+from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import RECORD_BYTES, corrupt, decode_record, encode_record
 from folkmoot.core.storage.snapshot_blocks import (
@@ -54,6 +57,7 @@ LIVENESS = 5
 _READ_BYTES = 1 << 20
 _MAGIC = b"FMPREFIX"
 _VERSION = 1
+_ENCRYPTED_VERSION = 2
 _HEADER = struct.Struct("<8sIIQQQ16s")
 _CRC = struct.Struct("<I")
 _KINDS = frozenset(FileKind)
@@ -76,9 +80,10 @@ class SnapshotFileWriter:
         self, files: Files, kind: FileKind, file_id: int, first_index: int, owner: tuple[bytes, int]
     ) -> None:
         directory_id, node_id = owner
-        body = _HEADER.pack(
-            _MAGIC, _VERSION, kind, file_id, first_index, node_id, directory_id
-        ).ljust(HEADER_BYTES - _CRC.size, b"\0")  # fmt: skip
+        version = _ENCRYPTED_VERSION if files.keyring.keys else _VERSION
+        fields = _HEADER.pack(_MAGIC, version, kind, file_id, first_index, node_id, directory_id)
+        self._cipher = files.keyring.new_cipher(fields)
+        body = (fields + self._cipher.stamp).ljust(HEADER_BYTES - _CRC.size, b"\0")
         crc = zlib.crc32(body)
         self.name = file_name(kind, file_id)
         self.size_bytes = HEADER_BYTES
@@ -94,6 +99,7 @@ class SnapshotFileWriter:
 
     def append(self, block: bytes) -> None:
         """Put an encoded block behind the last one."""
+        block = self._cipher.encrypt(self.size_bytes, block)
         frame, self._chain = encode_record(self._tag, self._chain, 0, block)
         self._parts += (frame, block)
         self.size_bytes += len(frame) + len(block)
@@ -136,10 +142,14 @@ class FileHeader:
     """Who wrote it: another member, where it was received."""
     directory_id: bytes
     tag: int
+    cipher: Cipher
 
 
 def read_header(files: Files, name: str) -> FileHeader:
-    """Read and verify the header. Raises StorageCorrupt, or StorageError for another version."""
+    """Read and verify the header.
+
+    Raises StorageCorrupt, KeyMissing, or StorageError for another version.
+    """
     data, where = files.read(name, 0, HEADER_BYTES), files.describe(name)
     if len(data) < HEADER_BYTES:
         raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
@@ -147,14 +157,18 @@ def read_header(files: Files, name: str) -> FileHeader:
     magic, version, kind, file_id, first_index, node_id, directory_id = _HEADER.unpack_from(data)
     if magic != _MAGIC or crc != said:
         raise corrupt(where, 0, f"its header does not verify ({magic!r}, {crc:08x}, {said:08x})")
-    if version != _VERSION:
+    if version not in (_VERSION, _ENCRYPTED_VERSION):
         raise StorageError(
-            f"{where}: format version {version}, this program knows {_VERSION}; "
+            f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "
             "use the release that wrote this directory, or a newer one"
         )
     if kind not in _KINDS:
         raise corrupt(where, 0, f"a file of kind {kind}")
-    return FileHeader(FileKind(kind), file_id, first_index, node_id, directory_id, crc or 1)
+    cipher = PLAIN
+    if version == _ENCRYPTED_VERSION:
+        stamp = data[_HEADER.size : _HEADER.size + STAMP_BYTES]
+        cipher = files.keyring.cipher(data[: _HEADER.size], stamp, where)
+    return FileHeader(FileKind(kind), file_id, first_index, node_id, directory_id, crc or 1, cipher)
 
 
 class _Window:
@@ -232,7 +246,9 @@ def _walk(
             return
         block_bytes, previous, _, check = record
         at = window.at(offset, RECORD_BYTES + block_bytes) + RECORD_BYTES
-        block = decode_block(window.data[at : at + block_bytes], block_bytes)
+        plain = header.cipher.decrypt(offset, window.data[at : at + block_bytes])
+        plain_bytes = block_bytes - header.cipher.overhead_bytes
+        block = plain if isinstance(plain, str) else decode_block(plain, plain_bytes)
         if previous != chain:
             block = f"chained to {previous:08x}, the record before is {chain:08x}"
         if isinstance(block, str):

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.manifest import Manifest
-from folkmoot.core.storage.snapshot_file import SUBDIR, file_name
+from folkmoot.core.storage.snapshot_file import SUBDIR, file_name, read_header
 from folkmoot.core.storage.stored_snapshot import ItemsFile, StoredSnapshot, file_names
 
 
@@ -40,6 +40,9 @@ class SnapshotStore:
         self._begun: list[str] = []
         """Files of a compaction under way, which MANIFEST does not list yet."""
         self.entries = manifest.files
+        self.key_ids: dict[SnapshotFileEntry, str] = {}
+        """The key of each listed file, empty for a plain one. Replaced, never changed in place."""
+        self._find_keys()
         self.items_files: list[ItemsFile] = []
         self.is_loaded = not self.entries
         highest = max((entry.file_id for entry in self.entries), default=0)
@@ -75,6 +78,25 @@ class SnapshotStore:
             self._doomed.update(name for name in file_names(self.entries) if name not in kept)
         self.entries, self.items_files, self.is_loaded = tuple(entries), items_files, True
         self._begun.clear()
+        self._find_keys()
+
+    def _find_keys(self) -> None:
+        found = {entry: self.key_ids.get(entry, "") for entry in self.entries}
+        if self._files.keyring.keys:
+            for entry, name in zip(self.entries, file_names(self.entries), strict=True):
+                if entry not in self.key_ids:
+                    found[entry] = read_header(self._files, name).cipher.key_id
+        self.key_ids = found
+
+    def stale(self) -> set[SnapshotFileEntry]:
+        """Return the listed files that lack the current key. Safe in any thread."""
+        current_id = self._files.keyring.current_id
+        return {entry for entry, key_id in self.key_ids.items() if key_id != current_id}
+
+    def stale_among(self, items_files: Sequence[ItemsFile]) -> set[int]:
+        """Return the positions of those that are stale. Safe in any thread."""
+        stale = self.stale()
+        return {at for at, one in enumerate(items_files) if one.entry in stale}
 
     def give_up(self) -> None:
         """Forget the files of a compaction under way; they go with the next `sweep`."""

@@ -71,6 +71,9 @@ class FakeStorage:
         self.asked.append((keep_bytes, keep_bytes_max, needed))
         return self.target
 
+    def stale_index(self) -> int:
+        return 0
+
     def wants_cleaning(self) -> bool:
         return self.is_unclean
 

@@ -196,7 +196,7 @@ def test_a_newer_format_is_refused_with_both_versions_named() -> None:
     for name, newer, known in (
         (manifest.NAME, 4, "1 to 3"),
         (hard_state.NAME, 2, "1"),
-        (ACTIVE, 2, "1"),
+        (ACTIVE, 3, "1 to 2"),
     ):
         data = bytearray(contents[name])
         data[8] = newer

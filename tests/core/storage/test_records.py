@@ -9,6 +9,7 @@ import pytest
 
 from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageCorrupt
+from folkmoot.core.storage.keyring import NO_KEYS
 from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segment import Segment, encode_record, read_batch
@@ -60,7 +61,7 @@ def test_a_segment_of_another_owner_is_refused() -> None:
     files = MemoryFiles()
     Log(files).store.close()
     for directory_id, node_id in ((b"another-one-here", 7), (OWNER.directory_id, 8)):
-        foreign = Segment(SegmentEntry(1, 1), 0, 0, 0, directory_id, node_id, 4096)
+        foreign = Segment(SegmentEntry(1, 1), 0, 0, 0, directory_id, node_id, 4096, NO_KEYS)
         contents = files.contents() | {SEGMENT: foreign.header.ljust(4096, b"\0")}
         owner = f"node {node_id}, directory {directory_id.hex()}"
         with pytest.raises(StorageCorrupt, match=f"{SEGMENT} at offset 0: it is of {owner}"):

@@ -256,7 +256,7 @@ def test_a_header_of_another_kind_or_version_is_refused() -> None:
     name = file_name(FileKind.ITEMS, int(ITEMS[0][-16:-6]))
     for at, value, error, why in (
         (12, 9, StorageCorrupt, "a file of kind 9"),
-        (8, 2, StorageError, "format version 2, this program knows 1; use"),
+        (8, 3, StorageError, "format version 3, this program knows 1 to 2; use"),
     ):
         data = bytearray(DISK[name])
         data[at] = value

@@ -21,6 +21,7 @@ from tests.sim.checks.durability import (
     CommittedIsDurable,
     PersistBeforeSpeaking,
 )
+from tests.sim.checks.encryption import RotationEnds
 from tests.sim.checks.events import EventsOnceInOrder
 from tests.sim.checks.invariants import InvariantsHold
 from tests.sim.checks.ledger import Ledger
@@ -80,4 +81,5 @@ CHECKERS: list[type[Checker]] = [
     SnapshotSpeaks,
     OnlyWhatIsListed,
     DiskBounded,
+    RotationEnds,
 ]

@@ -104,7 +104,7 @@ class DiskBounded(Checker):
         config, store = member.config.storage, member.disk.store
         segments = store._log.segments
         largest = max(config.segment_bytes, *(one.end for one in segments))
-        framing = sum(segment.HEADER_BYTES + segment.RECORD_BYTES * len(o.firsts) for o in segments)
+        framing = sum(segment.HEADER_BYTES + o.overhead_bytes * len(o.firsts) for o in segments)
         waiting = member.replica.compacting._threshold + 2 * largest
         limit = max(config.log_keep_bytes, waiting) + largest + framing
         if store.size_bytes > limit:

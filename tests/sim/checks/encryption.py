@@ -1,0 +1,22 @@
+"""Encryption at rest. That no nonce repeats is watched at the cipher itself: see `simulate`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+
+from tests.sim.checks import Checker
+
+if TYPE_CHECKING:
+    from tests.sim.member import Member
+
+
+@attrs.define(eq=False, slots=False)
+class RotationEnds(Checker):
+    rule = "a server that has compacted all of its log needs its current key and no other"
+
+    def rested(self, member: Member) -> None:
+        used, current = member.disk.store.bytes_by_key(), member.disk.files.keyring.current_id
+        if list(used) != [current or "plain"]:
+            self.fail(f"server {member.name} writes with key {current}, and has {used}")
