@@ -64,6 +64,7 @@ nav:
       - guarantees.md
       - recipes.md
       - security.md
+      - encryption.md
       - transactions.md
       - restarts.md
       - waiting.md
