@@ -63,6 +63,7 @@ nav:
       - getting-started.md
       - security.md
       - access.md
+      - encryption.md
       - guarantees.md
       - recipes.md
       - transactions.md
