@@ -27,5 +27,5 @@ class Audited:
     def is_change(self) -> bool:
         """Whether it is about the whole cluster, which only its administrators can bring about."""
         if self.event == "admin":
-            return "name" not in self.details
+            return "name" not in self.details and self.details["operation"] != "join"
         return self.event not in (DENIED, "session ended", "deleted", "left out")

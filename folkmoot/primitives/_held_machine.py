@@ -223,6 +223,12 @@ class HeldMachine(WatchedMachine):
             self.freed(context, lost, "expired")
         self.grant_next(context)
 
+    @property
+    def stored_bytes(self) -> int:
+        """What the claims take that wait, and the value of a single holder."""
+        holders = self._grants.holders.values() if len(self._grants.holders) == 1 else ()
+        return self._grants.waiting.size_bytes + sum(len(one.value) for one in holders)
+
     def holds_grant(self, token: int) -> bool:
         """Say whether something is held under this token."""
         return token in self._grants.holders

@@ -293,8 +293,9 @@ class TopicMachine(SubscribedMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What the retained messages take."""
-        return self._messages.size_bytes + ITEM_BYTES * len(self._messages)
+        """What the retained messages take, and the cursors, each as five of them."""
+        count = len(self._messages) + 5 * len(self._cursors)
+        return self._messages.size_bytes + ITEM_BYTES * count
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the newest revision, and the cursors that are moved."""

@@ -114,7 +114,7 @@ async def test_a_quota(cluster: LocalCluster) -> None:
     say(cluster, "access quota batch-* --bytes 1k")
     async with client(cluster, "batch-1") as one, client(cluster, "batch-2") as other:
         await one.map("scratch/1").set("a", "x" * 1000)
-        with pytest.raises(folkmoot.LimitExceeded, match="its quota is 1000"):
+        with pytest.raises(folkmoot.LimitExceeded, match="its quota of 1000 bytes"):
             await one.map("scratch/1").set("b", "")
         await other.map("scratch/2").set("b", "")
     assert "bytes\t1104\t1000" in say(cluster, "access quota batch-1")
@@ -149,10 +149,12 @@ def test_a_disk_that_stands_still_costs_records_and_no_time(
     for number in range(WAITING_MAX):
         audit.add(Audited("denied", f"client/{number}", {}))
     audit.add(Audited("rule", "client/root", {}))
+    audit.add(Audited("deleted", "client/1", {"count": 0}))
     goes_on.set()
     audit.close()
     audit._thread.join()
     assert sum(one.get("count", 1) for one in trail(tmp_path, "clients.*")) == WAITING_MAX
+    assert "deleted" in [one["event"] for one in trail(tmp_path, "clients.*")]
     assert len(trail(tmp_path, "clients.*")) < WAITING_MAX * 0.51
     assert [one["event"] for one in trail(tmp_path, "changes.*")] == ["rule"]
 

@@ -185,7 +185,7 @@ class Clients:
             raise RemoteProtocolError(
                 f"role {role!r} on the listener for clients; members connect to the peer address"
             )
-        if connection.needs_token and not connection.greeted:
+        if not connection.greeted:
             replica.gatekeeper.identify(connection, told.get("token") if type(told) is dict else 0)
         succeeds = replica.standing.succeeds  # their clients go on here, with a new session
         if cluster_id not in (b"", replica.cluster_id, *succeeds):

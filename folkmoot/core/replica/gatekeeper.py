@@ -22,11 +22,18 @@ from typing import TYPE_CHECKING, Any
 from folkmoot.core.audit import DENIED, Audited
 from folkmoot.core.batch import Group
 from folkmoot.core.client_frames import DIRECTORY
-from folkmoot.core.errors import FolkmootError, LimitExceeded, PermissionDenied, Unavailable
+from folkmoot.core.errors import (
+    FolkmootError,
+    LimitExceeded,
+    Overloaded,
+    PermissionDenied,
+    Unavailable,
+)
 from folkmoot.core.replica.admission import marked
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.state.authorizer import denied
 from folkmoot.core.state.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
+from folkmoot.core.state.resource_directory import REFUSALS
 from folkmoot.core.state.sessions import hash_secret
 
 if TYPE_CHECKING:
@@ -34,6 +41,16 @@ if TYPE_CHECKING:
 
 _OF_SERVERS = ("status", "join")
 """All that a server's certificate may ask at the address for clients."""
+_CERTIFICATE = 7
+"""Where that stands among the arguments of `join`."""
+_UNPROVED = (
+    "this client has no certificate, and its token is missing, unknown, revoked or has ended: an "
+    "administrator makes one by `folkmoot token issue NAME`"
+)
+EXCESS_PER_S = 2000
+"""Commands and KiB that an identity may send beyond its rate. They take room in the log though they
+are refused, or give something back; who sends more is disconnected.
+"""
 _BUCKETS_MAX = 100_000
 _WORD_MAX = 64
 """Characters of an operation's name in the audit trail."""
@@ -56,6 +73,8 @@ class Gatekeeper:
         self._replica = replica
         self._full_at: dict[str, float] = {}
         """By identity: when it will have a whole second's worth of operations to spend again."""
+        self._excess_full_at: dict[str, float] = {}
+        """The same for what it sends beyond that."""
         self._reviewed = self.policy
         self._review_at = math.inf
         """Unix time at which the first token ends that a connection has used."""
@@ -85,41 +104,45 @@ class Gatekeeper:
     # tokens
 
     def identify(self, connection: ClientConnection, token: object) -> None:
-        """Find out who a connection without a certificate is. Raises why it is refused."""
+        """Take a connection's HELLO. Raises why it is refused."""
+        if connection.needs_token:
+            self._take_token(connection, token)
+        if self.policy.shuts_out(connection.identity):
+            self.audit(DENIED, connection, operation="connect")
+            raise self._refusal(_shut_out(connection.identity))
+
+    def _take_token(self, connection: ClientConnection, token: object) -> None:
         digest = hash_secret(token.encode()) if type(token) is str else b""
         found = self.policy.tokens.get(digest)
         if found is None or found.ends_at <= self._unix_s():
             self.audit(DENIED, connection, operation="connect")
-            raise self._no_token(is_certain=found is not None or not digest)
+            raise self._refusal(_UNPROVED)
         connection.identity, connection.token_hash = found.identity, digest
         self._review_at = min(self._review_at, found.ends_at)
 
     def review(self) -> None:
-        """Close the connections whose tokens were revoked, or have ended."""
+        """Close the connections that are shut out, or whose tokens were revoked or have ended."""
         policy, clients = self.policy, self._replica.clients
-        if self._review_at == math.inf:
-            return
         now_s = self._unix_s()
         if policy is self._reviewed and now_s < self._review_at:
             return
         self._reviewed, self._review_at = policy, math.inf
-        for connection in [one for one in clients.connections if one.token_hash]:
+        for connection in list(clients.connections):
             found = policy.tokens.get(connection.token_hash)
-            if found is None or found.ends_at <= now_s:
-                clients.refuse(connection, self._no_token(is_certain=True))
-            else:
+            if policy.shuts_out(connection.identity):
+                clients.refuse(connection, self._refusal(_shut_out(connection.identity)))
+            elif found is not None and found.ends_at > now_s:
                 self._review_at = min(self._review_at, found.ends_at)
+            elif connection.token_hash:
+                clients.refuse(connection, PermissionDenied(_UNPROVED))
 
-    def _no_token(self, *, is_certain: bool) -> FolkmootError:
-        """Refuse a token. A server that may not have heard of it yet lets the client try again."""
+    def _refusal(self, why: str) -> FolkmootError:
+        """Refuse a connection. A server that may not know the newest policy lets it try again."""
         raft, index = self._replica.raft, self._replica.multiplexer.index
         known = raft.commit_index if raft.is_leader_ready else raft.last_index
-        if is_certain or (raft.leader is not None and index >= known):
-            return PermissionDenied(
-                "this client has no certificate, and its token is missing, unknown, revoked or has "
-                "ended: an administrator makes one by `folkmoot token issue NAME`"
-            )
-        return Unavailable("this server does not know the token, but it may be behind the others")
+        if raft.leader is not None and index >= known:
+            return PermissionDenied(why)
+        return Unavailable(f"as far as this server knows, {why}")
 
     def _unix_s(self) -> float:
         return self._replica.raft.state.unix_ms() / 1000
@@ -142,6 +165,9 @@ class Gatekeeper:
         markers: dict[int, list[object]] = {}
         too_fast = self.spend(connection, len(operations), now)
         if too_fast is not None:
+            cost_s = (len(operations) + (len(group.payload) >> 10)) / EXCESS_PER_S
+            if _spend(self._excess_full_at, identity, cost_s, now):
+                raise Overloaded(f"{too_fast}, and do not go on sending meanwhile")
             marker: list[object] = [DIRECTORY, "deny", [str(too_fast), True]]
             markers = {at: marker for at, one in enumerate(operations) if not self._frees(one)}
         if self.policy.is_on:
@@ -149,6 +175,8 @@ class Gatekeeper:
             for at, operation in enumerate(operations):
                 try:
                     check(identity, operation)
+                    if type(operation[0]) is int and operation[0] not in directory.resources:
+                        markers |= _without_freight(at, operation)
                 except PermissionDenied as error:
                     self._audit_denial(connection, operation[1], error)
                     markers[at] = [DIRECTORY, "deny", [str(error)[:_REASON_MAX], False]]
@@ -168,24 +196,14 @@ class Gatekeeper:
                 self.audit("admin", connection, operation=name, name=reference[0])
 
     def spend(self, connection: ClientConnection, count: int, now: float) -> LimitExceeded | None:
-        """Count the operations of a frame against the client's rate; say why they are too many.
-
-        A frame is taken as a whole while anything is left, so none is too large for ever.
-        """
+        """Count the operations of a frame against the client's rate; say why they are too many."""
         identity = connection.identity
         rate = self.policy.quota_of(identity).get("rate")
-        if rate is None:
+        wait_s = 0.0 if rate is None else _spend(self._full_at, identity, count / rate, now)
+        if not wait_s:
             return None
-        full_at = max(self._full_at.get(identity, now), now)
-        if full_at >= now + 1:
-            wait_s = full_at - now - 1 + 1 / rate
-            return LimitExceeded(
-                f"{identity} has a quota of {rate} operations a second: try again in {wait_s:.2f} s"
-            )
-        if len(self._full_at) >= _BUCKETS_MAX:
-            self._full_at.clear()
-        self._full_at[identity] = full_at + count / rate
-        return None
+        quota = f"{identity} has a quota of {rate} operations a second"
+        return LimitExceeded(f"{quota}: try again in {wait_s + 0.01:.2f} s")
 
     def query(self, connection: ClientConnection, session: int, operation: list[Any]) -> object:
         """Answer a read as `Multiplexer.query` does, with the rights of a connection."""
@@ -216,6 +234,10 @@ class Gatekeeper:
         """
         if operation not in _OF_SERVERS:
             self.check_client(connection)
+        is_joining = operation == "join" and connection.identity.startswith(NODE)
+        if is_joining and arguments[_CERTIFICATE:] != [connection.identity]:  # it may be retired
+            self.audit(DENIED, connection, operation=operation)
+            raise PermissionDenied(f"{connection.identity} may join under that name only")
         name = arguments[0] if action == "read" and arguments else EVERYTHING
         name = name if isinstance(name, str) else EVERYTHING
         if action != ANYBODY and not self.policy.allows(connection.identity, action, name):
@@ -235,3 +257,30 @@ class Gatekeeper:
             "broken": 0,
             "broken_resources": [],
         }
+
+
+def _without_freight(at: int, operation: list[Any]) -> dict[int, list[object]]:
+    """Keep out of the log the arguments of a command that needs no right, as it can only fail."""
+    if operation[0] != DIRECTORY:
+        return {at: [operation[0], "", []]}  # its resource is gone
+    if operation[1] in REFUSALS:
+        return {at: [DIRECTORY, "refuse", ["this command is the servers' own"]]}
+    return {}
+
+
+def _shut_out(identity: str) -> str:
+    return f"{identity} is denied everything: `folkmoot access ls` shows by which rules"
+
+
+def _spend(full_at: dict[str, float], identity: str, cost_s: float, now: float) -> float:
+    """Take from an identity's bucket, which holds a second; return how long to wait instead.
+
+    It is taken as a whole while anything is left, so nothing is too large for ever.
+    """
+    at = max(full_at.get(identity, now), now)
+    if at > now + 1:
+        return at - now - 1
+    if len(full_at) >= _BUCKETS_MAX:
+        full_at.clear()
+    full_at[identity] = at + cost_s
+    return 0.0

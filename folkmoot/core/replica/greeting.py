@@ -181,6 +181,8 @@ class Greeting:
         if info.certificate != identity:
             raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
         if cluster_id != self._standing.cluster_id:
+            if self._replica.raft.committed_configuration.is_retired(identity):
+                raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
             return  # the two do not come to speak, and `_meet` says why
         if self._replica.raft.committed_configuration.has_left(theirs.node_id):
             raise NotAMember(f"member {node_id} has been removed from this cluster")

@@ -508,7 +508,7 @@ def join(
 ) -> dict[str, object] | None:
     """Take a newcomer in; None: ask again.
 
-    A `certificate` that is not its own is of no use to it: members ask for that one.
+    `certificate` is its own: the gatekeeper has seen to that.
     """
     if cluster not in (NodeConfig().cluster, replica.config.cluster):
         raise BadCommand(

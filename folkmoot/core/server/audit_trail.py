@@ -20,7 +20,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from folkmoot.core.audit import Audited
+from folkmoot.core.audit import DENIED, Audited
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.errors import ConfigError
 
@@ -29,9 +29,9 @@ log = logging.getLogger("folkmoot.server")
 CHANGES, CLIENTS = "changes.jsonl", "clients.jsonl"
 """The files: what was done to the cluster, and what single clients did or were refused."""
 WAITING_MAX = 10_000
-"""Records that wait for the disk, of 2 KB at most. Half of the places are kept for CHANGES."""
+"""Records that wait for the disk, of 2 KB at most. Denials get half of the places."""
 PER_SECOND_MAX = 100
-"""Records of one identity for CLIENTS."""
+"""Denials and ends of sessions of one identity."""
 _LOOK_S = 1.0
 """So soon it is said that records were left out; so long `close` waits for the thread."""
 
@@ -67,8 +67,8 @@ class AuditTrail:
 
     def add(self, record: Audited) -> None:
         """Have a record written, or count it as left out. Never blocks."""
-        now, room = self._clock(), WAITING_MAX
-        if not record.is_change:
+        now, room = self._clock(), WAITING_MAX if record.is_change else WAITING_MAX * 3 // 4
+        if record.event in (DENIED, "session ended"):
             if int(now) != self._second:
                 self._second, self._counts = int(now), Counter()
             self._counts[record.identity] += 1

@@ -100,6 +100,14 @@ class _MemberLink:
         """Whether it has said who it is."""
         return self.met is not None
 
+    def replaces(self, older: _MemberLink) -> bool:
+        """Whether this link takes the place of another one: also before they may speak."""
+        if self.met is None or older.met is None or self.met.node_id != older.met.node_id:
+            return False
+        if self.met.is_up:
+            return bool(older.node_id)
+        return not older.node_id and self.met.info.directory_id == older.met.info.directory_id
+
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         self.owner.inbox.append((self, frames))
         self.owner.wake()
@@ -281,12 +289,11 @@ class IncomingLinks:
         replica = self.replica
         member.met = met = replica.greeting.heard_hello(body, member.link.identity)
         self.strangers.pop(member, None)
-        if met.is_up:
-            for older in [one for one in self.members if one.node_id == met.node_id]:
-                if older is member:
-                    continue
+        for older in [one for one in self.members if one is not member]:
+            if member.replaces(older):
                 self.members.discard(older)
                 older.link.abort(f"member {met.node_id} has connected again")
+        if met.is_up:
             member.node_id = met.node_id
             member.link.frame_bytes_max = PEER_FRAME_BYTES_MAX
         self.on_member(met)

@@ -161,6 +161,12 @@ class Policy:
         """Whether an identity may do that to the resource of that name, or to the cluster."""
         return action in self.rights_of(identity).on(name)
 
+    def shuts_out(self, identity: str) -> bool:
+        """Whether an identity is denied everything on everything: it may not even connect."""
+        rules = self.rights_of(identity).rules
+        denied = {rule.action for rule in rules if rule.name == EVERYTHING and not rule.allows}
+        return len(denied) == len(ACTIONS)
+
     def quota_of(self, identity: str) -> Mapping[str, int]:
         """Return the limits of an identity: each from the narrowest pattern that has one."""
         found = self._quotas.get(identity)

@@ -77,7 +77,7 @@ class Quotas:
         most = self._sessions.policy.quota_of(identity).get(what)
         if most is not None and used >= most:
             raise LimitExceeded(
-                f"{identity} has {used} {what}, and its quota is {most}: give some up, or have an "
+                f"{identity} has reached its quota of {most} {what}: give some up, or have an "
                 f"administrator raise it by `folkmoot access quota {identity} --{what} N`"
             )
 

@@ -17,6 +17,8 @@ from folkmoot.core.state.resource import unknown
 from folkmoot.core.state.signature import Operation, Size
 from folkmoot.transport.codec import pack, unpack
 
+_NAME_BYTES = 64
+"""What a claim may bring along without counting as a write: a label, an address."""
 CONFIG_BYTES_MAX = 4096
 """A resource's configuration, encoded: a listing has a thousand of them."""
 
@@ -78,7 +80,10 @@ class ResourceTypes:
     def may_store(self, type_name: str, name: str, args: list[object]) -> bool:
         """Whether a command may add to what its resource stores."""
         found = self.commands.get(type_name, {}).get(name)
-        is_write = self.action_of(type_name, name) in ("write", "publish")
+        action = self.action_of(type_name, name)
+        is_write = action in ("write", "publish")
+        if action in ("lock", "consume"):  # who is over his quota may go on working
+            is_write = any(isinstance(one, str | bytes) and len(one) > _NAME_BYTES for one in args)
         return found is not None and is_write and not found.is_freeing(args)
 
     def can_be_tried(self, type_name: str) -> bool:

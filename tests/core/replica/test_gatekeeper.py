@@ -8,6 +8,7 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
 from folkmoot.core.replica.status import ADMIN_OPERATIONS
+from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.sessions import hash_secret
 from tests.core.scratch import named
 from tests.fuzz.clients import Client, pack
@@ -69,6 +70,8 @@ def test_what_is_denied_stays_out_of_the_log_and_tells_nothing() -> None:
     errors = ann.do([named("x", "map"), "set", ["k", b"smuggled"]], [max(world.guarded), "no", []])
     assert [error[1] for error in errors] == [DENIED, DENIED]
     assert "PLANTED" not in str(errors)
+    errors = ann.do([1, "smuggled", [b"smuggled"]], [0, "refuse", ["smuggled"]])
+    assert [error[1] for error in errors] == ["resource_deleted", "bad_command"]
     assert not any(b"smuggled" in data for data in world.members.disks()[1].values())
 
 
@@ -105,7 +108,9 @@ def test_every_question_of_operators(identity: str) -> None:
     world = cluster()
     caller, backups = Caller(world, identity), world.members[1].replica.snapshots.backups
     names = {*ADMIN_OPERATIONS, *backups.operations}
-    allowed = {one for one in names if caller.ask(FrameType.ADMIN, 1, one, ["x"] * 9)[1] != DENIED}
+    allowed = {
+        one for one in names if caller.ask(FrameType.ADMIN, 1, one, [identity] * 8)[1] != DENIED
+    }
     expected = {ANN: {"status", "report_loss"}, "node/7": {"status", "join"}}
     assert allowed == expected.get(identity, names)
     status = caller.ask(FrameType.ADMIN, 1, "status", [])[2]
@@ -116,8 +121,9 @@ def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> N
     world = cluster()
     assert Caller(world, "node/7").open()[0] == DENIED
     assert Caller(world, "node/7").ask(FrameType.READ, 1, "lease", 0, 0, [])[0] == DENIED
+    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [""] * 8)[1] == DENIED
     world.members.do([0, "set_rules", ["node/7", "", ["admin"], False]])
-    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [])[1] == DENIED
+    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", ["node/7"] * 8)[1] == DENIED
 
 
 @pytest.mark.parametrize("what", ["question", "read"])
@@ -144,5 +150,26 @@ def test_a_rate_is_for_one_identity_and_lets_it_give_back() -> None:
     assert Caller(world, ANN).read([MINE, "size", []]) == ["limit_exceeded"]
     assert ann.read([0, "count", []]) == []
     assert Caller(world, "client/root").read([MINE, "size", []]) == []
-    world.members.run(1)
+    world.members.run(1.1)
     assert ann.do(write) == []
+
+
+def test_who_goes_on_sending_beyond_his_rate_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("folkmoot.core.replica.gatekeeper.EXCESS_PER_S", 100)
+    world = cluster()
+    world.members.do([0, "set_quota", [ANN, {"rate": 1}]])
+    ann, large = Caller(world, ANN), [MINE, "pop", ["k" * 50_000]]
+    ann.open()
+    bodies = (encode_commands(ann.session_id, at + 1, at, 0, [large]) for at in range(5))
+    ann.say(*((FrameType.COMMANDS, 0, body) for body in bodies))
+    world.members.until(lambda: ann.is_closed, 2)
+
+
+def test_who_is_denied_everything_cannot_connect() -> None:
+    world = cluster()
+    ann = Caller(world, ANN)
+    world.members.do([0, "set_rules", [ANN, "", list(ACTIONS), False]])
+    assert ann.is_closed
+    assert Caller(world, ANN).greeting[0] == DENIED

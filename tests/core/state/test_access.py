@@ -352,3 +352,14 @@ def test_a_known_fault_under_rules_and_quotas_comes_to_the_same() -> None:
     world.as_().do(world.root.open("s", "stock"), "change", 1, "fails when it is done")
     assert world.replay(Registry.of([Mended])).digest() == world.mux.digest()
     world.agree()
+
+
+def test_quota_of_bytes_sees_what_claims_bring_along_and_tells_no_sizes() -> None:
+    world = World(boss="lock")
+    world.quota(bytes=3000)
+    ann, boss = world.as_(), named("boss", "election")
+    ann.do(boss, "campaign", 1, b"x" * 4321, 0, None)
+    refused = ann.do(boss, "campaign", 2, b"x" * 100, 0, None)
+    assert code(refused) == OVER
+    assert "4321" not in str(refused)
+    assert code(ann.do(boss, "campaign", 3, b"here", 0, None)) != OVER
