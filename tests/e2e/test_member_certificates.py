@@ -77,6 +77,8 @@ class Servers:
             return found == names and not one.learners
 
         rafts = [node.server.replica.raft for node in self.nodes.values()]
+        # Just after a start only the first configuration is known to be committed.
+        await until(lambda: all(is_so(one.configuration) for one in rafts))
         await until(lambda: all(one.leader and is_so(one.committed_configuration) for one in rafts))
         # What is committed may not be on a server's own disk yet, which its next start goes by.
         await until(lambda: all(one.durable_index >= one.configuration.index for one in rafts))
