@@ -79,7 +79,7 @@ def recover(
     old = directory.absolute()
     if to is None and old.is_mount():
         raise click.UsageError(f"{directory} is a mount point: give --to, and a directory below it")
-    made = (to or old.with_name(f"{old.name}.recovered")).absolute()
+    made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
     if to is None and made.is_dir():
         shutil.rmtree(made)  # an earlier recovery was cut short
     held_s = _recover(options, old, made, address, [load_machine(one) for one in machines])
@@ -135,7 +135,7 @@ def _recover(
         client_address=client,
     )
     before = [one for one in (found.cluster_id, *begun.succeeds) if one != NO_CLUSTER]
-    backup = made.with_name(f"{made.name}.backup")
+    backup = made.with_name(f"{made.name}.backup.partial")
     try:
         save_offline(options, backup, old, kinds, force=True, before=None, lost=())
         saved = open_backup(backup, config.storage.keyring)
