@@ -77,6 +77,21 @@ class Incoming:
             self.discard()
         else:
             self._take(table, encoded, {})
+            if files.keyring.keys:
+                self._drop_stale(table)
+
+    def _drop_stale(self, table: ArchiveTable) -> None:
+        """Remove what lacks the current key: if the transfer does not go on, it would stay."""
+        for number, one in enumerate(table.files):
+            if not self.have[number]:
+                continue
+            name = _whole(one) if self.have[number] == one.entry.end else _part(one)
+            try:
+                key_id = read_header(self._files, name).cipher.key_id
+            except (StorageCorrupt, KeyMissing):
+                key_id = ""
+            if key_id != self._files.keyring.current_id:
+                self.drop(number)
 
     @property
     def received_bytes(self) -> int:

@@ -251,3 +251,12 @@ def test_what_the_first_release_of_these_formats_wrote_is_still_read() -> None:
     assert (len(list(store.batches())), store.known_faults) == (2, [FAULT])
     assert found[1]
     assert found == read(disk["backup"])
+
+
+@pytest.mark.parametrize("before", [NO_KEYS, OLD, NEW])
+def test_a_start_keeps_of_a_transfer_only_what_has_the_current_key(before: Keyring) -> None:
+    old = MemoryFiles(keyring=before)
+    receive(begun(2, old).store.incoming, filled(before)[2], 100)
+    files = MemoryFiles(old.contents(), BOTH)
+    assert bool(open_log(files).incoming.received_bytes) == (before is NEW)
+    assert b"." * 16 not in b"".join(files.contents().values())
