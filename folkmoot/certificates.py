@@ -99,7 +99,9 @@ def issue(authority: Path, role: Role, name: str, days: int = DAYS) -> tuple[Pat
     folder.mkdir(mode=0o700, exist_ok=True)
     _write(folder / KEY, _pem_of_key(key), mode=0o600)
     _write(folder / CERTIFICATE, made.public_bytes(Encoding.PEM))
-    _write(folder / AUTHORITY, signer.certificate.public_bytes(Encoding.PEM))
+    # All of them: while the authority is being changed, there are two.
+    trusted = x509.load_pem_x509_certificates((authority / AUTHORITY).read_bytes())
+    _write(folder / AUTHORITY, b"".join(one.public_bytes(Encoding.PEM) for one in trusted))
     return folder, _holder(made)
 
 
@@ -130,7 +132,7 @@ def _holder(certificate: x509.Certificate) -> Holder:
 
 def _read_authority(directory: Path) -> Signer:
     try:
-        certificate = x509.load_pem_x509_certificate((directory / AUTHORITY).read_bytes())
+        trusted = x509.load_pem_x509_certificates((directory / AUTHORITY).read_bytes())
         key = load_pem_private_key((directory / AUTHORITY_KEY).read_bytes(), None)
     except FileNotFoundError as error:
         raise UsageError(
@@ -140,7 +142,13 @@ def _read_authority(directory: Path) -> Signer:
         raise ConfigError(f"the authority in {directory} cannot be read: {error}") from None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise ConfigError(f"the authority in {directory} was not made by `folkmoot certs init`")
-    return Signer(certificate, key)
+    for certificate in trusted:
+        if certificate.public_key() == key.public_key():
+            return Signer(certificate, key)
+    raise ConfigError(
+        f"{directory / AUTHORITY_KEY} is the key of no authority in {AUTHORITY}: name the folder "
+        "of the present authority"
+    )
 
 
 def _certify(
