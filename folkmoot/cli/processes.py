@@ -244,6 +244,11 @@ def local_cluster(
     cluster: LocalCluster | None = None
     try:
         members = read_layout(directory, nodes, port)
+        if members and tls and not (directory / CERTIFICATES).exists():
+            raise ConfigError(
+                f"{directory} holds a cluster without certificates: leave out --tls, or name "
+                "another directory"
+            )
         if members:
             check_ports(
                 members, f"is it up already? end what listens there: {directory} keeps its ports"
