@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -38,9 +39,10 @@ def init(options: Options, file: Path) -> None:
     folkmoot keyring init cluster.keys
     FOLKMOOT_STORAGE_KEYRING=cluster.keys folkmoot server ...
     """
-    if file.exists():
-        raise UsageError(f"{file} is there already; `folkmoot keyring rotate` adds a key to it")
-    _add_key(options, file, _COMMENT.encode())
+    with _alone_with(file):
+        if file.exists():
+            raise UsageError(f"{file} is there already; `folkmoot keyring rotate` adds a key to it")
+        _add_key(options, file, _COMMENT.encode())
     options.notice("keep a copy in a safe place: without it, data and backups cannot be read")
 
 
@@ -52,10 +54,11 @@ def rotate(options: Options, file: Path) -> None:
     from folkmoot.core.storage.keyring import Keyring
 
     Keyring.load(str(file))  # refuses what is no keyring
-    _add_key(options, file, file.read_bytes().rstrip() + b"\n")
+    with _alone_with(file):
+        _add_key(options, file, file.read_bytes().rstrip() + b"\n")
     options.notice(
         "copy it to all members, restart them one at a time, "
-        "then run `folkmoot keyring status --wait`"
+        f"then run `folkmoot keyring status {file} --wait`"
     )
 
 
@@ -74,20 +77,23 @@ def show(options: Options, file: Path) -> None:
 
 
 @keyring.command()
-@click.option("--wait", is_flag=True, help="Wait until all members use one key and no other.")
+@_file
+@click.option("--wait", is_flag=True, help="Wait until all members use that key and no other.")
 @click.pass_obj
-def status(options: Options, wait: bool) -> int:
+def status(options: Options, file: Path, wait: bool) -> int:
     """Show how many bytes each member of the cluster has under each key.
 
-    Exits with 0 if all members answer and all their data is under one key: the cluster needs no
-    other key then. Otherwise it says what is left to do, and exits with 1.
+    Exits with 0 if all members answer and all their data is under the current key of the keyring
+    FILE: the cluster needs no other then. Otherwise it says what is left to do, and exits with 1.
     """
     from folkmoot.cli import running
+    from folkmoot.core.storage.keyring import Keyring
 
-    return running.run(lambda signals: _status(options, wait=wait))
+    wanted = Keyring.load(str(file)).current_id
+    return running.run(lambda signals: _status(options, wanted, wait=wait))
 
 
-async def _status(options: Options, *, wait: bool) -> int:
+async def _status(options: Options, wanted: str, *, wait: bool) -> int:
     import anyio
 
     from folkmoot.cli.members import look
@@ -96,7 +102,7 @@ async def _status(options: Options, *, wait: bool) -> int:
     said = ""
     while True:
         view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
-        left = unfinished(view)
+        left = unfinished(view, wanted)
         if not (left and wait):
             break
         if left != said:
@@ -112,25 +118,45 @@ async def _status(options: Options, *, wait: bool) -> int:
     return ExitCode.REFUSED if left else ExitCode.OK
 
 
-def unfinished(view: ClusterView) -> str:
-    """Say why the cluster may need more than one key, or has plain data; empty if neither."""
+def unfinished(view: ClusterView, wanted: str) -> str:
+    """Say why the cluster may need another key than this, or has plain data; empty if neither."""
     for one in view.members:
         if one.status is None:
             return f"member {one.node_id} does not answer, and may need any key: start it"
         if not one.storage.get("key"):
             return f"member {one.node_id} does not encrypt: set storage.keyring, and restart it"
-    current = sorted({one.storage["key"] for one in view.members})
-    if len(current) != 1:
-        return f"members write with the keys {', '.join(current)}: restart them with one keyring"
+        if one.storage["key"] != wanted:
+            return (
+                f"member {one.node_id} writes with key {one.storage['key']}, not {wanted}: give "
+                "it this keyring, and restart it"
+            )
     for one in view.members:
         if one.snapshot:
             return f"member {one.node_id} is receiving a snapshot, which may need any key: wait"
-        if list(one.storage["bytes_by_key"]) != current:
+        if list(one.storage["bytes_by_key"]) != [wanted]:
             return (
                 f"member {one.node_id} has older files to rewrite: wait, or write something if "
                 "the cluster is idle"
             )
     return ""
+
+
+@contextlib.contextmanager
+def _alone_with(file: Path) -> Iterator[None]:
+    """Keep other commands from the keyring: of two keys added at once, one would be lost."""
+    import fcntl
+
+    folder = file.resolve().parent
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    handle = os.open(folder, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise UsageError(f"{folder} is in use by another command or a server") from None
+        yield
+    finally:
+        os.close(handle)
 
 
 def _add_key(options: Options, file: Path, before: bytes) -> None:

@@ -142,9 +142,9 @@ class SaveTarget:
             writer.finish(self.path.name, made_at, made_by, found.sessions, resources)
 
     @contextmanager
-    def scratch(self) -> Iterator[DirectoryFiles]:
-        """Have an empty directory beside the file in the block; it is gone behind it."""
-        path = self.path.with_name(f"{self.path.name}.{secrets.token_hex(4)}.work.partial")
+    def scratch(self, beside: Path) -> Iterator[DirectoryFiles]:
+        """Have an empty directory beside a path in the block; it is gone behind it."""
+        path = beside.with_name(f"{self.path.name}.{secrets.token_hex(4)}.work.partial")
         try:
             with self._naming_itself():
                 yield DirectoryFiles(path)
@@ -285,7 +285,8 @@ def save_offline(
     """
     with (
         target(path, force=force, encrypt_for=encrypt_for) as file,
-        file.scratch() as scratch,
+        # What is worked on may be plain, which the disk of an encrypted backup must not see.
+        file.scratch(Path(directory).resolve() if encrypt_for else file.path) as scratch,
         stopped_member(options, directory, machines, scratch) as member,
     ):
         left_out = [member.cut_before(before)] if before is not None else []

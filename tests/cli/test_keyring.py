@@ -14,6 +14,7 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.keyring import _alone_with
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.storage.keyring import Keyring
 
@@ -129,3 +130,8 @@ def test_cryptography_is_needed_only_with_keys(monkeypatch: pytest.MonkeyPatch) 
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     assert "pip install 'folkmoot[encryption]'" in done.stderr
+
+
+def test_two_commands_do_not_change_a_keyring_at_once() -> None:
+    with _alone_with(Path("keys")):
+        assert run("keyring rotate keys") == run("keyring init new") == ExitCode.USAGE

@@ -42,15 +42,16 @@ def test_it_is_turned_on_and_rotated_and_the_old_key_goes(
         assert run("keyring", "init", keys) == 0
         monkeypatch.setenv(VARIABLE, str(keys))
         for server in servers.servers:
-            assert run("keyring", "status") == 1
+            assert run("keyring", "status", keys) == 1
             server.kill()
             server.start()
             anyio.run(servers.wait_ready, 20)
-        assert run("keyring", "status", "--wait") == 0
+        assert run("keyring", "status", keys, "--wait") == 0
 
         assert run("keyring", "rotate", keys) == 0
+        assert run("keyring", "status", keys) == 1, "the old key is still needed"
         restart()
-        assert run("keyring", "status", "--wait") == 0
+        assert run("keyring", "status", keys, "--wait") == 0
         keys.write_text(keys.read_text().splitlines()[-1])
         restart()
         assert anyio.run(value, servers.url) == "planted-value"
