@@ -162,7 +162,7 @@ def test_who_goes_on_sending_beyond_his_rate_is_disconnected(
     world.members.do([0, "set_quota", [ANN, {"rate": 1}]])
     ann, large = Caller(world, ANN), [MINE, "pop", ["k" * 50_000]]
     ann.open()
-    bodies = (encode_commands(ann.session_id, at + 1, at, 0, [large]) for at in range(5))
+    bodies = (encode_commands(ann.session_id, at + 1, at, 0, [large]) for at in range(8))
     ann.say(*((FrameType.COMMANDS, 0, body) for body in bodies))
     world.members.until(lambda: ann.is_closed, 2)
 
