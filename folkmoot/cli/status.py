@@ -78,6 +78,9 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
 
     In a pipe: node, role, address, term, commit index, applied index, lag, clients, uptime, free
     disk space, trouble, what it is catching up with.
+
+    With --sessions, in a pipe: session, what the client calls itself, where it is from, timeout and
+    silence in ms, events waiting, resources open, and the identity that it has proved under TLS.
     """
     from folkmoot.cli import running
 
@@ -143,10 +146,12 @@ async def show_sessions(options: Options) -> int:
         "silent_ms": "silent ms",
         "pending_events": "events waiting",
         "open_resources": "resources open",
+        "identity": "identity",
     }
-    options.out.table(
-        found, columns, right=set(columns) - {"name", "origin"}, empty="No session is open."
-    )
+    if options.out.is_terminal:  # a narrow one leaves out the last columns; scripts count them
+        columns = {"session_id": "session", "identity": "identity"} | columns
+    numbers = set(columns) - {"identity", "name", "origin"}
+    options.out.table(found, columns, right=numbers, empty="No session is open.")
     return ExitCode.OK
 
 

@@ -109,6 +109,13 @@ async def test_a_token_and_no_secret_in_any_output(cluster: LocalCluster) -> Non
     assert not [one for one in files if secret.encode() in one.read_bytes()]
 
 
+async def test_sessions_are_listed_with_their_identities(cluster: LocalCluster) -> None:
+    say(cluster, "access allow porter door lock")
+    async with client(cluster, "porter") as porter, porter.lock("door"):
+        listed = await anyio.to_thread.run_sync(say, cluster, "status --sessions")
+    assert ["client/porter"] in [line.split("\t")[7:] for line in listed.splitlines()]
+
+
 async def test_a_quota(cluster: LocalCluster) -> None:
     say(cluster, "access allow batch-* scratch write")
     say(cluster, "access quota batch-* --bytes 1k")
