@@ -19,7 +19,7 @@ from folkmoot import certificates
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.processes import LocalCluster, local_cluster
 from folkmoot.core.audit import Audited
-from folkmoot.core.server.audit_trail import WAITING_MAX, AuditTrail
+from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
@@ -177,3 +177,28 @@ def test_the_trail_is_bounded_and_private(tmp_path: Path) -> None:
     assert 1 << 15 < sum(one.stat().st_size for one in tmp_path.iterdir()) <= 1 << 16
     assert {one.stat().st_mode & 0o777 for one in tmp_path.iterdir()} == {0o600}
     assert trail(tmp_path, "changes.jsonl")[-1]["identity"] == "client/999"
+
+
+def test_denials_are_bounded_for_each_identity_and_second(tmp_path: Path) -> None:
+    now = 0.0
+    audit = AuditTrail(folkmoot.AuditConfig(directory=str(tmp_path)), 1, lambda: now)
+    for who in ["client/eve"] * (PER_SECOND_MAX + 7) + ["client/ann"]:
+        audit.add(Audited("denied", who, {}))
+    now = 1.0
+    audit.add(Audited("denied", "client/eve", {}))
+    audit.close()
+    audit._thread.join()
+    lines = trail(tmp_path, "clients.jsonl")
+    written = [one["identity"] for one in lines if one["event"] == "denied"]
+    assert written == ["client/eve"] * PER_SECOND_MAX + ["client/ann", "client/eve"]
+    assert sum(one.get("count", 0) for one in lines) == 7
+
+
+def test_what_is_applied_again_is_marked_as_replayed(tmp_path: Path) -> None:
+    audit = AuditTrail(folkmoot.AuditConfig(directory=str(tmp_path)), 1, lambda: 0.0)
+    audit.replayed_to = 5
+    for index in (0, 5, 6):
+        audit.add(Audited("rule", "client/root", {}, index))
+    audit.close()
+    audit._thread.join()
+    assert [one.get("replayed") for one in trail(tmp_path, "changes.jsonl")] == [None, True, None]

@@ -145,3 +145,10 @@ def test_a_member_that_nobody_could_read_cannot_be_made() -> None:
         MemberInfo("a:1", "a:2", priority=2.5)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match=r"NodeConfig.priority is 2.5: a whole number is needed"):
         NodeConfig(priority=2.5)  # type: ignore[arg-type]
+
+
+def test_what_was_said_under_another_certificate_does_not_change_a_member() -> None:
+    known = MemberInfo("a:1", "a:2", certificate="node/a")
+    assert known.saying(MemberInfo("b:1", "b:2", certificate="node/b")) == known
+    moved = MemberInfo("b:1", "b:2", certificate="node/a")
+    assert known.saying(moved) == moved

@@ -173,3 +173,14 @@ def test_who_is_denied_everything_cannot_connect() -> None:
     world.members.do([0, "set_rules", [ANN, "", list(ACTIONS), False]])
     assert ann.is_closed
     assert Caller(world, ANN).greeting[0] == DENIED
+
+
+def test_a_token_ends_also_after_the_policy_has_changed() -> None:
+    world = cluster()
+    world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
+    ann = Caller(world, token="c:right")
+    ann.open()
+    world.members.do([0, "set_rules", ["client/bob", "his", ["read"], True]])
+    assert ann.do([MINE, "clear", []]) == []
+    world.members[1].replica.raft.state.unix_ms = lambda: 1000_000
+    world.members.until(lambda: ann.is_closed, 2)

@@ -363,3 +363,50 @@ def test_quota_of_bytes_sees_what_claims_bring_along_and_tells_no_sizes() -> Non
     assert code(refused) == OVER
     assert "4321" not in str(refused)
     assert code(ann.do(boss, "campaign", 3, b"here", 0, None)) != OVER
+
+
+@pytest.mark.parametrize(
+    ("denied", "left"),
+    [
+        ("read", "publish create delete"),
+        ("write", "read lock create delete"),
+    ],
+)
+def test_a_denial_takes_along_what_the_docs_say(denied: str, left: str) -> None:
+    world = World(it="admin")
+    world.rule("it", denied, allows=False)
+    assert world.mux.sessions.policy.rights_of(ANN).on("it") == set(left.split())
+
+
+def test_a_token_is_revoked_by_its_id_and_the_other_outlasts_a_snapshot() -> None:
+    world = World()
+    gone, kept = (world.root.do(0, "add_token", ANN, one * 32, 1000) for one in (b"a", b"b"))
+    assert world.root.do(0, "revoke_tokens", gone) == [gone]
+    world.agree()
+    assert world.ask(0, "show_policy", who="client/root")["tokens"] == [[kept, ANN, 1000]]
+
+
+@pytest.mark.parametrize("who", ["node/1", "client/*", "local", ""])
+def test_a_token_is_for_one_client(who: str) -> None:
+    assert code(World().root.do(0, "add_token", who, bytes(32), 1000)) == "bad_command"
+
+
+def test_quotas_hold_while_the_rules_are_off() -> None:
+    world = World()
+    world.quota(bytes=1000)
+    assert world.root.do(0, "enforce_rules", False) is None
+    ann, it = world.as_(), named("m", "map")
+    assert [code(ann.do(it, "set", key, b"x" * 1000)) == OVER for key in "ab"] == [False, True]
+
+
+@pytest.mark.xfail(strict=True, reason="Quotas._weighed misses what other resources give back")
+def test_bytes_that_are_given_back_can_be_used_in_the_same_frame() -> None:
+    world = World()
+    world.quota(bytes=3000)
+    ann = world.as_()
+    old, new = ann.open("old", "map"), ann.open("new", "map")
+    ann.do(old, "set", "k", b"x" * 2000)
+    (results,) = ann.send(
+        [new, "set", ["a", b"x" * 1000]], [old, "delete", ["k"]], [new, "set", ["b", b""]]
+    )
+    assert not results.errors

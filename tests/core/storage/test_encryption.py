@@ -251,3 +251,9 @@ def test_what_the_first_release_of_these_formats_wrote_is_still_read() -> None:
     assert (len(list(store.batches())), store.known_faults) == (2, [FAULT])
     assert found[1]
     assert found == read(disk["backup"])
+
+
+def test_no_two_backups_have_the_same_key() -> None:
+    """Their nonces are the same, and who knows the one-time key can read a backup."""
+    first, second = (NEW_KEY.public.new_cipher(b"header") for _ in range(2))
+    assert first.key != second.key
