@@ -260,3 +260,9 @@ def test_a_start_keeps_of_a_transfer_only_what_has_the_current_key(before: Keyri
     files = MemoryFiles(old.contents(), BOTH)
     assert bool(open_log(files).incoming.received_bytes) == (before is NEW)
     assert b"." * 16 not in b"".join(files.contents().values())
+
+
+def test_no_two_backups_have_the_same_key() -> None:
+    """Their nonces are the same, and who knows the one-time key can read a backup."""
+    first, second = (NEW_KEY.public.new_cipher(b"header") for _ in range(2))
+    assert first.key != second.key
