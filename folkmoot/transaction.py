@@ -132,7 +132,8 @@ class Transaction:
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
         """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
         for one in grant.values() if isinstance(grant, Mapping) else [grant]:
-            if not (hasattr(one, "fence") or type(one) is tuple):
+            kind: type = type(one)  # a named tuple is a description of a grant, not the grant
+            if not (kind is tuple or hasattr(one, "fence")):
                 raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
             check = partial(self._client.directory.command, REQUIRE, fence=one)
             self._add(Outcome(Transaction.require, (one,)), check)

@@ -218,6 +218,8 @@ def ls(options: Options) -> int:
 @click.pass_obj
 def try_out(options: Options, who: str, what: str, action: str) -> int:
     """Say whether the rules let WHO do ACTION to WHAT, and which decides. Exits with 1 if not."""
+    if not who.startswith(CLIENT):
+        raise UsageError(f"{who} is no client: a server may ask for the status and join, no more")
 
     async def use(directory: _Directory) -> int:
         policy = await directory.policy()

@@ -14,7 +14,14 @@ import attrs
 
 from folkmoot.cli.catching_up import snapshot_of, words
 from folkmoot.cli.server_questions import conversation
-from folkmoot.core.errors import ConnectionLost, FolkmootError, OtherCluster, UsageError
+from folkmoot.core.errors import (
+    ConfigError,
+    ConnectionLost,
+    FolkmootError,
+    OtherCluster,
+    PermissionDenied,
+    UsageError,
+)
 
 LAG_MAX = 1000
 """A member that is so many entries behind could not take another's place yet."""
@@ -222,6 +229,9 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
     answers = await _ask_all(addresses, timeout_s)
     known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
     if not known:
+        for answer in answers.values():
+            if isinstance(answer, ConfigError | PermissionDenied):  # asking again will not help
+                raise answer
         raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
     _check_one_cluster(answers)
     newest = max(known, key=_newness)

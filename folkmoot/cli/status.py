@@ -55,6 +55,7 @@ _HEALTH = {
     "no leader": "red",
     "down": "red",
 }
+SESSIONS_SHOWN = 1000
 
 
 @click.command(cls=CliCommand)
@@ -83,6 +84,9 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
     silence in ms, events waiting, resources open, and the identity that it has proved under TLS.
     """
     from folkmoot.cli import running
+
+    if sessions and watch:
+        raise click.UsageError("--watch is for the members: leave it out with --sessions")
 
     async def show(signals: running.Signals) -> int:
         if sessions:
@@ -136,7 +140,7 @@ async def show_sessions(options: Options) -> int:
     view = await _look(options)
     member = view.leader or next(member for member in view.members if member.status)
     found: list[dict[str, object]] = await ask(
-        member.client_address, "sessions", 1000, timeout_s=options.timeout
+        member.client_address, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout
     )
     columns = {
         "session_id": "session",
@@ -152,6 +156,8 @@ async def show_sessions(options: Options) -> int:
         columns = {"session_id": "session", "identity": "identity"} | columns
     numbers = set(columns) - {"identity", "name", "origin"}
     options.out.table(found, columns, right=numbers, empty="No session is open.")
+    if member.status and member.status["sessions"] > len(found) == SESSIONS_SHOWN:
+        options.notice(f"these are {len(found)} of {member.status['sessions']} sessions")
     return ExitCode.OK
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,6 +13,7 @@ from folkmoot.cli.data import type_option, value_of
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import DataCommand, Options
 from folkmoot.cli.resources import tell_if_absent
+from folkmoot.core.errors import PermissionDenied
 
 if TYPE_CHECKING:
     from folkmoot.cli.values import Type, TypedValues
@@ -59,10 +61,11 @@ async def _values_of(topic: Topic[bytes], options: Options) -> TypedValues:
     from folkmoot.primitives.topic import Message
 
     samples = []
-    if newest := (await topic.describe(timeout=options.timeout)).newest:
-        async with topic.subscribe(since=newest - 1) as messages:
-            item = await anext(messages)
-            samples = [item.value] if isinstance(item, Message) else []
+    with suppress(PermissionDenied):  # it may have the right to publish only
+        if newest := (await topic.describe(timeout=options.timeout)).newest:
+            async with topic.subscribe(since=newest - 1) as messages:
+                item = await anext(messages)
+                samples = [item.value] if isinstance(item, Message) else []
     return TypedValues.like(f"topic {topic.name!r}", samples)
 
 

@@ -24,6 +24,7 @@ from folkmoot.cli.lock_and_elect import (
 )
 from folkmoot.cli.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
 from folkmoot.cli.resources import tell_if_absent
+from folkmoot.core.errors import PermissionDenied
 
 if TYPE_CHECKING:
     from folkmoot.cli.running import Signals
@@ -65,7 +66,9 @@ def put(
     typed = value_of(value)
 
     async def use(cluster: Cluster) -> int:
-        there = await cluster.queue(name, codec="bytes").next(SAMPLES, timeout=options.timeout)
+        there = []
+        with suppress(PermissionDenied):  # it may have the right to publish only
+            there = await cluster.queue(name, codec="bytes").next(SAMPLES, timeout=options.timeout)
         values = TypedValues.like(f"queue {name!r}", [one.value for one in there])
         content = values.parse(typed, type_)
         target: Queue[Any] = cluster.queue(name, codec=values.codec)

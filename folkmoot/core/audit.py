@@ -11,6 +11,7 @@ from collections.abc import Mapping
 import attrs
 
 DENIED = "denied"
+_CHANGES = ("rule", "authorization", "quota", "token issued", "token revoked", "members")
 
 
 @attrs.frozen
@@ -28,4 +29,4 @@ class Audited:
         """Whether it is about the whole cluster, which only its administrators can bring about."""
         if self.event == "admin":
             return "name" not in self.details and self.details["operation"] != "join"
-        return self.event not in (DENIED, "session ended", "deleted", "left out")
+        return self.event in _CHANGES

@@ -58,6 +58,11 @@ def _flag(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
         )
 
 
+def _stripped(text: Any) -> Any:
+    """What is read from a file ends in a line break."""
+    return text.strip() if isinstance(text, str) else text
+
+
 def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
     if not isinstance(value, str) or (value and not all(value.partition(":"))):
         raise ConfigError(
@@ -338,7 +343,7 @@ class TlsConfig:
     """True lets a server without certificates listen beyond loopback: whoever reaches its ports may
     then do everything. It warns at each start.
     """
-    token: str = attrs.field(default="", validator=_token, repr=False)
+    token: str = attrs.field(default="", converter=_stripped, validator=_token, repr=False)
     """CLUSTER:SECRET, which a client presents instead of a certificate; its folder then needs only
     ca.crt. It is never shown, and servers ignore it.
     """

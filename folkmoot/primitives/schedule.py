@@ -10,6 +10,7 @@ The machine behind it is in `schedule_machine.py`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol, Unpack
 
 import anyio
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 
 LOOK_S = 30.0
 """So long it sleeps at a time: the clock may be set meanwhile."""
+_PASSING = (SessionExpired, OutcomeUnknown, Unavailable, StorageFull)
+"""Errors that do not end `run`."""
 RETRY_S = 1.0
 AHEAD_S = 60.0
 """A clock that is so far ahead is wrong."""
@@ -128,6 +131,8 @@ class Schedule(Held):
         due = when.last(when.now()) if catch_up and fired else 0.0
         if due <= fired:
             due = when.after(when.now())
+        with suppress(*_PASSING):  # it does nothing; a missing right shows now, and not at night
+            await self._resource.command(ScheduleMachine.withdraw, 0)
         while True:
             while (rest := due - when.now()) > 0:  # noqa: ASYNC110 - there is nothing to wait for
                 await anyio.sleep(min(rest, LOOK_S))
@@ -137,7 +142,7 @@ class Schedule(Held):
                 pass  # the job before runs; or this process stood still as it was its turn
             except ConditionFailed as error:
                 self._warn_of_clock(error.data / 1000, when.now())
-            except (SessionExpired, OutcomeUnknown, Unavailable, StorageFull):
+            except _PASSING:
                 await anyio.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:

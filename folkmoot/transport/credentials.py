@@ -209,7 +209,7 @@ class Credentials:
         except FileNotFoundError as error:
             raise ConfigError(
                 f"there is no {error.filename}: `folkmoot certs issue` makes what a server or "
-                "client needs"
+                "client needs; with a token in FOLKMOOT_TLS_TOKEN, a client needs ca.crt only"
             ) from None
         except (OSError, ValueError, RemoteProtocolError) as error:
             raise ConfigError(

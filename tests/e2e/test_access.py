@@ -94,7 +94,7 @@ async def test_a_token_and_no_secret_in_any_output(cluster: LocalCluster) -> Non
     said = [say(cluster, "set wages PLANTED-KEY PLANTED-VALUE", 77, FOLKMOOT_TLS_TOKEN=token)]
     said += [say(cluster, "status", FOLKMOOT_TLS_TOKEN=token), say(cluster, "token ls")]
     said.append(say(cluster, "ls", ExitCode.DENIED, FOLKMOOT_TLS_TOKEN=token + "PLANTED"))
-    async with folkmoot.open(cluster.url, token=token) as cron:
+    async with folkmoot.open(cluster.url, token=token + "\n") as cron:
         await cron.map("reports").set("PLANTED-KEY", "PLANTED-VALUE")
         with pytest.raises(folkmoot.PermissionDenied):
             await cron.map("wages").get("PLANTED-KEY")
@@ -125,6 +125,33 @@ async def test_a_quota(cluster: LocalCluster) -> None:
             await one.map("scratch/1").set("b", "")
         await other.map("scratch/2").set("b", "")
     assert "bytes\t1104\t1000" in say(cluster, "access quota batch-1")
+
+
+async def test_the_least_rights_for_a_queue(cluster: LocalCluster) -> None:
+    token = say(cluster, "token issue sender")
+    for words in "allow sender post publish", "allow taker post consume", "quota taker --bytes 1k":
+        say(cluster, f"access {words}")
+    say(cluster, "pub post/news hello", FOLKMOOT_TLS_TOKEN=token)
+    async with client(cluster, "taker") as taker:
+        with pytest.raises(folkmoot.TaskTimeout):
+            async with taker.queue("post/jobs").take(timeout=0.05):  # it is the creator
+                pass
+        say(cluster, f"queue put post/jobs {'x' * 2000}", FOLKMOOT_TLS_TOKEN=token)
+        used = say(cluster, "access quota taker")
+        assert "resources\t1" in used
+        assert "bytes\t0\t1000" in used
+        with anyio.fail_after(20), pytest.raises(folkmoot.PermissionDenied):
+            await taker.schedule("post/yearly", "0 0 1 1 *").run(lambda _: anyio.sleep_forever())
+
+
+def test_mistakes_are_named_and_are_no_changes(cluster: LocalCluster, tmp_path: Path) -> None:
+    say(cluster, "access remove nobody nothing", 1)
+    say(cluster, "token revoke nobody", 1)
+    say(cluster, "access test node/3 wages write", 2)
+    assert "_TLS_TOKEN" in say(cluster, "status", 2, FOLKMOOT_TLS_DIRECTORY=str(tmp_path))
+    for one in trail(cluster.directory):
+        assert one.get("who") != "client/nobody"
+        assert one.get("ids") != []
 
 
 async def test_what_administrators_do_is_in_the_trail(cluster: LocalCluster) -> None:

@@ -83,7 +83,7 @@ class Servers:
         # What is committed may not be on a server's own disk yet, which its next start goes by.
         await until(lambda: all(one.durable_index >= one.configuration.index for one in rafts))
 
-    async def answer_to(self, name: str, node_id: int, claims: str = "") -> str:
+    async def answer_to(self, name: str, node_id: int, claims: str = "", of: bytes = b"") -> str:
         """Greet member 1 with all that member 2 knows; return what it answers."""
         hello = self.nodes[2].server.replica.greeting.hello(NodeId(1))
         version, role, cluster, _, told = decode(
@@ -93,7 +93,7 @@ class Servers:
         async with self.transport(name) as transport:
             notes, address = Notes(), self.nodes[1].peer_address
             link = await transport.connect(address, notes, frame_bytes_max=1 << 20)
-            link.send(encode(FrameType.HELLO, version, role, cluster, node_id, told))
+            link.send(encode(FrameType.HELLO, version, role, of or cluster, node_id, told))
             await notes.until_frames(1)
         kind, _, body = notes.frames[0]
         return str(decode(kind, body)[1]) if kind == FrameType.REFUSED else "welcome"
@@ -141,6 +141,7 @@ async def test_a_certificate_leaves_with_its_last_member(servers: Servers) -> No
         assert "has been removed" in await servers.answer_to("c", 4)
         assert "known by that of node/d" in await servers.answer_to("c", 5)
         assert "a member that was removed" in await servers.answer_to("c", 9)
+        assert "a member that was removed" in await servers.answer_to("c", 2, of=bytes(16))
         with pytest.raises(NotAMember, match="under a new name"):
             await servers.join(6, "c", place=3)
 

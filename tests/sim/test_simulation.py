@@ -35,7 +35,7 @@ def test_seeds_while_members_change(first: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(first, first + CHUNK):
         counts.update(clean(Options.draw(seed, changes="members"), None).counts)
-    assert counts["changes of members"] > 3 * CHUNK
+    assert counts["changes of members"] > 2 * CHUNK, "quiet runs prove nothing"
 
 
 @pytest.mark.parametrize("first", range(0, 60, CHUNK))

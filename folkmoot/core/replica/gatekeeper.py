@@ -33,6 +33,7 @@ from folkmoot.core.replica.admission import marked
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.state.authorizer import denied
 from folkmoot.core.state.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
+from folkmoot.core.state.policy_commands import token_id
 from folkmoot.core.state.resource_directory import REFUSALS
 from folkmoot.core.state.sessions import hash_secret
 
@@ -115,7 +116,7 @@ class Gatekeeper:
         digest = hash_secret(token.encode()) if type(token) is str else b""
         found = self.policy.tokens.get(digest)
         if found is None or found.ends_at <= self._unix_s():
-            self.audit(DENIED, connection, operation="connect")
+            self.audit(DENIED, connection, operation="connect", token=token_id(digest))
             raise self._refusal(_UNPROVED)
         connection.identity, connection.token_hash = found.identity, digest
         self._review_at = min(self._review_at, found.ends_at)

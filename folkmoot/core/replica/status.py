@@ -271,6 +271,7 @@ def answer(replica: Replica, connection: ClientConnection, question: list[Any], 
 
     backups = replica.snapshots.backups.operations
     gatekeeper, action = replica.gatekeeper, action_of(operation)
+    is_repeated = operation in backups and replica.snapshots.backups.is_saving(connection)
     try:
         gatekeeper.check_question(connection, operation, action, arguments)
         if operation in ADMIN_OPERATIONS:
@@ -282,7 +283,7 @@ def answer(replica: Replica, connection: ClientConnection, question: list[Any], 
         else:
             known = sorted([*ADMIN_OPERATIONS, *backups])
             raise BadCommand(f"no such operation: {operation!r}; known are {known}")
-        if action == "admin" and operation not in _UNAUDITED:
+        if action == "admin" and operation not in _UNAUDITED and not is_repeated:
             numbers = [one for one in arguments if isinstance(one, int)]
             gatekeeper.audit("admin", connection, operation=operation, arguments=numbers)
     except FolkmootError as error:

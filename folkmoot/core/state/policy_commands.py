@@ -69,7 +69,8 @@ class PolicyCommands(Machine):
         _check_count(rules, "rules")
         self._adopt(context, attrs.evolve(policy, rules=tuple(sorted(rules))))
         effect = "remove" if allows is None else "allow" if allows else "deny"
-        context.audit("rule", effect=effect, who=who, name=name, actions=list(actions))
+        if self._sessions.policy.rules != policy.rules:
+            context.audit("rule", effect=effect, who=who, name=name, actions=list(actions))
         return len(policy.rules) - len(kept)
 
     @command
@@ -136,7 +137,8 @@ class PolicyCommands(Machine):
         }
         ids = [token_id(digest) for digest in policy.tokens if digest not in kept]
         self._adopt(context, attrs.evolve(policy, tokens=kept))
-        context.audit("token revoked", ids=ids)
+        if ids:
+            context.audit("token revoked", ids=ids)
         return ids
 
     @query

@@ -6,7 +6,8 @@ same. The rate of operations is each server's own matter (core/replica/gatekeepe
     sessions     those that it has open
     resources    those that it has created, while they exist
     watches      filters of all its sessions
-    bytes        what is stored in the resources that it has created, or written to under a quota
+    bytes        what is stored in the resources that it has written to under a quota, and in
+                 those that it has created and may write to
 
 Nothing is counted along but which resources are whose. Bytes and watches are added up when they
 are needed, for identities with such a quota only, and that counts as work of the batch.
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from folkmoot.core.errors import LimitExceeded
 
@@ -27,8 +28,18 @@ if TYPE_CHECKING:
     from folkmoot.core.state.sessions import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
-_PER_WORK = 4
+_PER_WORK = 2
 """So many resources are added up in the time of one event."""
+_STORING = frozenset({"write", "publish", "lock"})
+"""Without one of these, who happened to use a resource first does not pay for what is in it."""
+
+
+class _Sum(NamedTuple):
+    """An identity's bytes, kept from one command of a frame to the next."""
+
+    resource: Resource
+    """The only one that may have changed since."""
+    others_bytes: int
 
 
 class Quotas:
@@ -43,8 +54,7 @@ class Quotas:
         self._directory = directory
         self._sessions = sessions
         self._changes = changes
-        self._weighed: tuple[int, Resource] | None = None
-        """The resource that this frame has written to last, behind the bytes of all others."""
+        self._sum: _Sum | None = None
 
     def add(self, resource: Resource) -> None:
         """Count a resource that is new, or restored."""
@@ -55,10 +65,10 @@ class Quotas:
 
     def remove(self, resource: Resource) -> None:
         """Count a resource no more."""
-        self._weighed = None
+        self._sum = None
         if isinstance(resource.creator, str):
             self.created[resource.creator] -= 1
-        for identity in resource.charged_to:
+        for identity in dict.fromkeys(resource.charged_to):  # the creator may be a writer, too
             self._charged[identity].remove(resource)
             if not self._charged[identity]:
                 del self._charged[identity], self.created[identity]
@@ -68,7 +78,7 @@ class Quotas:
         return {
             "sessions": len(self._sessions.by_identity.get(identity, ())),
             "resources": self.created[identity],
-            "bytes": sum(map(_stored_bytes, self._charged.get(identity, ()))),
+            "bytes": sum(map(_stored_bytes, self._counted(identity))),
             "watches": sum(self._watches(identity)),
         }
 
@@ -83,7 +93,7 @@ class Quotas:
 
     def begin_frame(self) -> None:
         """Forget what was added up: others have had their turn since."""
-        self._weighed = None
+        self._sum = None
 
     def check_command(self, context: EntryContext, operation: list[Any], beside: int) -> None:
         """Raise LimitExceeded for a command that takes more of what is used up. `beside`: so many
@@ -100,23 +110,27 @@ class Quotas:
             return
         is_named = type(reference) is list
         resource = directory.named(reference[0]) if is_named else directory.resources.get(reference)
+        types = directory.types
         if resource is None:
-            if is_named and directory.types.may_store(reference[1], name, args):
-                self._check_bytes(context, None)
-        elif resource.fault is None and directory.types.may_store(resource.type_name, name, args):
+            stores = is_named and types.may_store(reference[1], name, args)
+        else:
+            stores = resource.fault is None and types.may_store(resource.type_name, name, args)
+        if stores:
             self._check_bytes(context, resource)
+        elif self._sum is not None and resource is not None and self._counts(identity, resource):
+            used = self._sum.others_bytes + _stored_bytes(self._sum.resource)
+            self._sum = _Sum(resource, used - _stored_bytes(resource))  # it may give some back
 
     def _check_bytes(self, context: EntryContext, resource: Resource | None) -> None:
         """Refuse a write, or let its resource count for the writer; None: it will be new."""
         identity = context.identity
-        charged = self._charged.get(identity, ())
-        if self._weighed is None:
-            context.count_work(len(charged) // _PER_WORK)
-            used = sum(map(_stored_bytes, charged))
+        if self._sum is None:
+            context.count_work(len(self._charged.get(identity, ())) // _PER_WORK)
+            used = sum(map(_stored_bytes, self._counted(identity)))
         else:
-            used = self._weighed[0] + _stored_bytes(self._weighed[1])
-        self._weighed = None
-        if resource is None or resource in charged:
+            used = self._sum.others_bytes + _stored_bytes(self._sum.resource)
+        self._sum = None
+        if resource is None or self._counts(identity, resource):
             self.check(identity, "bytes", used)
         else:
             used += _stored_bytes(resource)
@@ -125,7 +139,17 @@ class Quotas:
             resource.writers += (identity,)
             self._charged.setdefault(identity, set()).add(resource)
         if resource is not None:
-            self._weighed = used - _stored_bytes(resource), resource
+            self._sum = _Sum(resource, used - _stored_bytes(resource))
+
+    def _counted(self, identity: str) -> list[Resource]:
+        return [one for one in self._charged.get(identity, ()) if self._counts(identity, one)]
+
+    def _counts(self, identity: str, resource: Resource) -> bool:
+        """Whether the bytes of a resource count for an identity."""
+        if resource.creator != identity:
+            return resource in self._charged.get(identity, ())
+        rights = self._sessions.policy.rights_of(identity).on(resource.name)
+        return not _STORING.isdisjoint(rights) or identity in resource.writers
 
     def _watches(self, identity: str) -> list[int]:
         """Return how many there are in each resource that a session of the identity has open."""

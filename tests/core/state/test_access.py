@@ -399,7 +399,6 @@ def test_quotas_hold_while_the_rules_are_off() -> None:
     assert [code(ann.do(it, "set", key, b"x" * 1000)) == OVER for key in "ab"] == [False, True]
 
 
-@pytest.mark.xfail(strict=True, reason="Quotas._weighed misses what other resources give back")
 def test_bytes_that_are_given_back_can_be_used_in_the_same_frame() -> None:
     world = World()
     world.quota(bytes=3000)
