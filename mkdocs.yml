@@ -104,6 +104,7 @@ nav:
       - primitives/rate_limiter.md
   - Operate:
       - operations.md
+      - monitoring.md
       - members.md
   - Moving here:
       - moving/kazoo.md

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.resource import ResourceHandle, ResourceListener
     from folkmoot.core.client.stats import ClientStats
     from folkmoot.core.config import (
+        AdminConfig,
         AuditConfig,
         ClientConfig,
         LimitsConfig,
@@ -127,6 +128,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DELETE",
+    "AdminConfig",
     "AuditConfig",
     "BadCommand",
     "Barrier",
@@ -262,6 +264,7 @@ __all__ = [
 
 _HOMES = {
     "DELETE": "folkmoot.primitives.map",
+    "AdminConfig": "folkmoot.core.config",
     "AuditConfig": "folkmoot.core.config",
     "BadCommand": "folkmoot.core.errors",
     "Barrier": "folkmoot.primitives.barrier",

@@ -36,6 +36,8 @@ from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, ch
 AUTHORITY_KEY = "ca.key"
 AUTHORITY_DAYS = 3650
 DAYS = 365
+SERVER_NAME = "folkmoot.internal"
+"""In every server's certificate, for programs that check a host name, as Prometheus does."""
 BEGINS_BEFORE = timedelta(hours=1)
 """Clocks differ."""
 
@@ -87,11 +89,12 @@ def issue(authority: Path, role: Role, name: str, days: int = DAYS) -> tuple[Pat
         raise UsageError(f"the authority in {authority} ends within a day: make a new one")
     key = ec.generate_private_key(ec.SECP256R1())
     uri = f"folkmoot://{cluster}/{role}/{name}"
+    hosts = [x509.DNSName(SERVER_NAME)] if role == "node" else []
     extensions = [
         x509.BasicConstraints(ca=False, path_length=None),
         _usage("digital_signature"),
         x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]),
-        x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)]),
+        x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri), *hosts]),
     ]
     lasts = min(timedelta(days=days), left)
     made = _certify(_name(cluster, name), key, extensions, lasts, signer)

@@ -29,7 +29,7 @@ from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.credentials import credentials_in
+from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.link import Transport
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from folkmoot.transport.tcp import TcpTransport, is_loopback
@@ -57,6 +57,9 @@ class Node:
     ) -> None:
         self.config = config if config is not None else NodeConfig()
         self.failed: BaseException | None = None
+        self.admin_url = ""
+        """Where its admin port is, once it listens."""
+        self._is_started = False
         self._registry = Registry.of([*BUILTIN_MACHINES, *machines])
         self._given_transport = transport
         self._files = files
@@ -81,8 +84,9 @@ class Node:
                     credentials=credentials_in(config.tls, of_server=True),
                 )
             )
-        if isinstance(transport, TcpTransport) and transport.credentials is None:
-            await check_plain_text(config)
+        credentials = transport.credentials if isinstance(transport, TcpTransport) else None
+        if credentials is None:
+            await check_plain_text(config, has_ports=isinstance(transport, TcpTransport))
         self.transport = transport
         files = self._files
         if files is None:
@@ -100,13 +104,18 @@ class Node:
         )
         self._stopped = anyio.Event()
         self._shelter = anyio.CancelScope()  # shields from when it is started: see _run
+        self._admin_scope = anyio.CancelScope()
         if self._given_transport is None:
             await transport.__aenter__()
         self._tasks = anyio.create_task_group()
         await self._tasks.__aenter__()
         try:
+            if config.admin.listen:  # first: a server that recovers for minutes is alive
+                self.admin_url = await self._tasks.start(self._run_admin, credentials)
             await self._tasks.start(self._run)
-            self._shelter.shield = True
+            self._shelter.shield = self._is_started = True
+            if credentials is not None:
+                self.server.replica.certificate_ends_at = lambda: credentials.current().ends_at
         except BaseException as error:
             self._shelter.cancel()
             await self._leave(type(error), error, error.__traceback__)
@@ -124,7 +133,17 @@ class Node:
             self.failed = error
             raise
         finally:
+            self._admin_scope.cancel()
             self._stopped.set()
+
+    async def _run_admin(
+        self, credentials: Credentials | None, *, task_status: TaskStatus[str]
+    ) -> None:
+        from folkmoot.admin import AdminApp, HttpServer
+
+        server = HttpServer(AdminApp(self), self.config.admin.listen, credentials)
+        with self._admin_scope:
+            await server.run(task_status=task_status)
 
     async def __aexit__(
         self,
@@ -172,6 +191,11 @@ class Node:
         await self._stopped.wait()
 
     @property
+    def is_serving(self) -> bool:
+        """Whether it has started, and has not begun to stop."""
+        return self._is_started and self.failed is None and not self.server.incoming.is_closing
+
+    @property
     def client_address(self) -> str:
         """Where clients reach this member."""
         return self.server.client_address
@@ -198,19 +222,22 @@ class Node:
         return f"<Node {self.config.node_id} of cluster {self.config.cluster!r} in {where}>"
 
 
-async def check_plain_text(config: NodeConfig) -> None:
+async def check_plain_text(config: NodeConfig, *, has_ports: bool = True) -> None:
     """Raise ConfigError where other machines would reach a server that has no certificates.
 
-    With `tls.insecure` it warns instead.
+    With `tls.insecure` it warns instead. `has_ports`: for clients and members.
     """
-    own = config.member()
-    addresses = [config.client_listen or own.client_address]
-    if not config.is_embedded:
-        addresses.append(config.peer_listen or own.peer_address)
+    addresses = [config.client_listen or config.member().client_address] if has_ports else []
+    if has_ports and not config.is_embedded:
+        addresses.append(config.peer_listen or config.member().peer_address)
     exposed = " or ".join([one for one in addresses if not await is_loopback(one)])
-    if not exposed:
+    if exposed:
+        risk = f"whoever reaches {exposed} may read and change everything"
+    elif config.admin.listen and not await is_loopback(config.admin.listen):
+        risk = f"whoever reaches {config.admin.listen} may read status and metrics"
+    else:
         return
-    risk = f"there are no certificates: whoever reaches {exposed} may read and change everything"
+    risk = f"there are no certificates: {risk}"
     if not config.tls.insecure:
         raise ConfigError(
             f"{risk}. Set tls.directory (--tls DIR; see `folkmoot certs --help`), or, on a network "

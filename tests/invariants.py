@@ -89,6 +89,11 @@ CHECKS: dict[type, Callable[[Any], None]] = {}
 _RAFT = "tests/sim/checks/consensus.py"
 _WATCHES = "tests/primitives/test_watch.py"
 HELD_BY = {
+    "AesCipher": "tests/sim/checks/encryption.py",
+    "_Reader": "tests/core/storage/test_encryption.py",
+    "Credentials": "tests/e2e/test_handshakes.py",
+    "Handshakes": "tests/e2e/test_handshakes.py",
+    "Tls": "tests/e2e/test_handshakes.py",
     "AuditTrail": "tests/e2e/test_access.py",
     "Authorizer": "tests/core/state/test_access.py",
     "Gatekeeper": "tests/core/replica/test_gatekeeper.py",

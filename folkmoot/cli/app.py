@@ -28,6 +28,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Look": {
         "status": ("folkmoot.cli.status:status", "Show members, leader, lag and load."),
+        "check": ("folkmoot.cli.check:check", "Say whether all is well, for monitoring."),
         "ls": ("folkmoot.cli.resources:ls", "List resources."),
         "inspect": ("folkmoot.cli.resources:inspect", "Show all about one resource."),
         "explain": ("folkmoot.cli.resources:explain", "Say who had a lock, and why he lost it."),

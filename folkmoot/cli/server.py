@@ -366,6 +366,8 @@ def _log_start(node: Node) -> None:
     status = node.status()
     log.info("node %d of cluster %r, process %d", status["node_id"], config.cluster, os.getpid())
     log.info("clients at %s, members at %s", node.client_address, node.peer_address or "-")
+    if node.admin_url:
+        log.info("metrics and health at %s", node.admin_url)
     log.info(
         "data in %s: term %d, last index %d", config.data_dir, status["term"], status["last_index"]
     )

@@ -306,6 +306,15 @@ class Member:
 
 @instead({})
 @attrs.frozen(kw_only=True)
+class AdminConfig:
+    """The admin port: metrics, health and status over HTTP."""
+
+    listen: str = attrs.field(default="", validator=_text)
+    """Its address, host:port. Empty: there is none. With `tls.directory` it speaks HTTPS."""
+
+
+@instead({})
+@attrs.frozen(kw_only=True)
 class AuditConfig:
     """The audit trail: who was refused, and what administrators have done."""
 
@@ -403,6 +412,7 @@ class NodeConfig:
     """None keeps everything in memory: gone when the process ends."""
     raft: RaftConfig = attrs.field(factory=RaftConfig)
     storage: StorageConfig = attrs.field(factory=StorageConfig)
+    admin: AdminConfig = attrs.field(factory=AdminConfig)
     audit: AuditConfig = attrs.field(factory=AuditConfig)
     limits: LimitsConfig = attrs.field(factory=LimitsConfig)
     tls: TlsConfig = attrs.field(factory=TlsConfig)

@@ -103,6 +103,8 @@ class Trust:
     """Like `server`, but the other side need not present a certificate."""
     authorities: frozenset[bytes]
     authorities_end_at: tuple[float, ...]
+    ends_at: float
+    """When this process's own certificate or the last authority expires, in Unix seconds."""
 
     def identify(self, connection: ssl.SSLObject) -> Proof:
         """Return who the other side of a finished handshake is.
@@ -203,9 +205,10 @@ class Credentials:
             server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous.verify_mode = ssl.CERT_OPTIONAL  # one that is presented must be good
-            cluster, subject = self._anonymous_in, ""
+            cluster, subject, ends_at = self._anonymous_in, "", math.inf
             if not self._anonymous_in:
-                cluster, subject = subject_of(_uris(_own_certificate(client, server)))
+                own = _own_certificate(client, server)
+                (cluster, subject), ends_at = subject_of(_uris(own)), _end_of(own)
         except FileNotFoundError as error:
             raise ConfigError(
                 f"there is no {error.filename}: `folkmoot certs issue` makes what a server or "
@@ -217,7 +220,8 @@ class Credentials:
             ) from error
         authorities = frozenset(server.get_ca_certs(binary_form=True))
         ends = tuple(_end_of(one) for one in server.get_ca_certs())
-        return Trust(cluster, subject, client, server, anonymous, authorities, ends)
+        ends_at = min(ends_at, max(ends, default=math.inf))
+        return Trust(cluster, subject, client, server, anonymous, authorities, ends, ends_at)
 
     def _new_context(self, side: int) -> SSLContext:
         context = SSLContext(side)

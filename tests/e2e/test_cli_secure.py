@@ -25,6 +25,7 @@ LINES = [
     "counter c add 1; resource delete c; pub t hello; group g; latch l set 1",
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
+    "access ls; token ls",
     "status --sessions; leader show; leader transfer; member ls; drain 3; drain 3 --undo",
 ]
 
@@ -71,7 +72,8 @@ def first_line(process: subprocess.Popen[str]) -> str:
 def test_none_is_forgotten() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
     below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover"}
-    local = {"demo", "log", "certs", "config", "completion", "version"}
+    below |= {"check"}  # in test_monitoring.py
+    local = {"demo", "log", "certs", "keyring", "config", "completion", "version"}
     assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
 
 

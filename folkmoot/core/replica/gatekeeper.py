@@ -40,6 +40,8 @@ from folkmoot.core.state.sessions import hash_secret
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
 
+METRICS = "folkmoot/metrics"
+"""The name on which "read" lets a client see the metrics."""
 _OF_SERVERS = ("status", "join")
 """All that a server's certificate may ask at the address for clients."""
 _CERTIFICATE = 7
@@ -241,6 +243,7 @@ class Gatekeeper:
             raise PermissionDenied(f"{connection.identity} may join under that name only")
         name = arguments[0] if action == "read" and arguments else EVERYTHING
         name = name if isinstance(name, str) else EVERYTHING
+        name = METRICS if operation == "metrics" else name
         if action != ANYBODY and not self.policy.allows(connection.identity, action, name):
             error = denied(connection.identity, action, name)
             self._audit_denial(connection, operation, error)

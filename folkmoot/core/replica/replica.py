@@ -134,6 +134,10 @@ class Replica:
         self.greeting = Greeting(self)
         self.member_changes = MemberChanges(self)
         self.multiplexer = multiplexer
+        self.certificate_ends_at: Callable[[], float | None] = lambda: None
+        """In Unix seconds; None without TLS."""
+        self._replayed_to = raft.last_index
+        """Entries up to this one may have been applied before this start."""
         self.storage = storage
         self.peers = peers
         self.counts = Counts()
@@ -467,6 +471,14 @@ class Replica:
             clients.session_ended(ended)
         if applied.opened or applied.ended:
             self.upkeep.look()
+        if applied.ended or applied.resyncs:
+            self._count_losses(applied)
+
+    def _count_losses(self, applied: Applied) -> None:
+        """Only the leader counts, and not what it replays: else each restart raised an alarm."""
+        if self.raft.is_leader_ready and self.multiplexer.index > self._replayed_to:
+            self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
+            self.counts.resyncs += applied.resyncs
 
     def _tell_leader(self) -> None:
         self._told_leader = self.raft.leader

@@ -47,6 +47,8 @@ class Counts:
     groups_dropped: int = 0
     """Forwarded groups that were out of order or refused here; they come again."""
     stalls: int = 0
+    sessions_lost: int = 0
+    resyncs: int = 0
     longest_turn_s: float = 0.0
     busy_s: float = 0.0
     """Time spent in turns; told by the driver, which has a clock for it."""

@@ -63,6 +63,8 @@ def status(replica: Replica, now: float) -> dict[str, object]:
         "last_index": raft.last_index,
         "log_time": multiplexer.time,
         "uptime_s": round(now - replica.started_at, 3),
+        "unix_s": raft.state.unix_ms() / 1000,
+        "certificate_ends_at": replica.certificate_ends_at(),
         "members": _members(replica, snapshots["sending"]),
         "configuration": _configuration(replica),
         "sessions": len(multiplexer.sessions),
@@ -75,6 +77,18 @@ def status(replica: Replica, now: float) -> dict[str, object]:
         "receiving": snapshots["receiving"],
         "storage": {**replica.storage.status(), **replica.reserves.status()},
         "loop": _loop(replica),
+    }
+
+
+@needs("read")
+def metrics(replica: Replica, now: float) -> dict[str, object]:
+    """The status with the counts of the whole cluster, and without any name of a resource."""
+    return status(replica, now) | {
+        "broken_resources": [],
+        "has_leader": replica.raft.leader is not None,
+        "is_leader": replica.raft.leader == replica.node_id,
+        "sessions_lost": replica.counts.sessions_lost,
+        "resyncs": replica.counts.resyncs,
     }
 
 
@@ -239,7 +253,7 @@ def report_loss(
 ADMIN_OPERATIONS: Mapping[str, Operation] = {
     function.__name__: operation_of("admin", function)
     for function in (
-        *(status, transfer_leader, drain, sessions, explain, report_loss),
+        *(status, metrics, transfer_leader, drain, sessions, explain, report_loss),
         *(join, remove_member, promote_member, demote_member),
     )
 }

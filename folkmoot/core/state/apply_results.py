@@ -130,3 +130,5 @@ class Applied:
     """Resources that have broken."""
     found: list[Found] = attrs.field(factory=list)
     audited: list[Audited] = attrs.field(factory=list)
+    resyncs: int = 0
+    """How often a session was told that it has missed events of a resource."""

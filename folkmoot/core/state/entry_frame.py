@@ -212,6 +212,7 @@ class EntryFrame:
             resource = self._directory.resources.get(resource_id)
             if resource is not None:
                 context.resync(resource, session)
+                self.applied.resyncs += 1
             del lost[resource_id]  # not before, or the machine could go on telling it something
         if session.events.last < context.first_index:
             context.dirty.pop(session.id, None)  # those of this batch came from what is deleted

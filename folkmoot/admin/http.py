@@ -1,0 +1,190 @@
+"""A small HTTP/1.1 server for an ASGI application, on h11: one request without a body for each
+connection.
+
+It shares the event loop with consensus, and anybody may connect. So connections, their rate, their
+time and their bytes are all bounded: a flood makes this port useless, and leaves the cluster alone.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import logging
+from collections.abc import Awaitable, Callable, MutableMapping
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+import anyio
+import attrs
+import h11
+from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, TaskStatus
+
+from folkmoot.core.errors import ConfigError
+from folkmoot.transport.address import cause_of, format_address, parse_address
+from folkmoot.transport.credentials import Credentials
+from folkmoot.transport.descriptors import is_one_of_the_last
+from folkmoot.transport.secure_stream import SecureStream
+from folkmoot.transport.tls import Tls
+
+log = logging.getLogger("folkmoot.server")
+
+Message = MutableMapping[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+Application = Callable[[Message, Receive, Send], Awaitable[None]]
+
+IDENTITY = "folkmoot.identity"
+"""In the scope of a request: whose certificate the other side has shown."""
+CONNECTIONS_MAX = 64
+"""At one time; the oldest gives way."""
+ACCEPTS_PER_S = 50
+TIMEOUT_S = 10.0
+"""For all of a connection."""
+HEAD_BYTES_MAX = 16 << 10
+_GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttributeLookupError
+
+
+@attrs.frozen
+class Response:
+    """A whole answer."""
+
+    text: str
+    status: int = HTTPStatus.OK
+    content_type: str = "text/plain; charset=utf-8"
+
+    async def send(self, send: Send) -> None:
+        """Give it to an ASGI server."""
+        body = self.text.removesuffix("\n").encode() + b"\n"
+        headers = [
+            (b"content-type", self.content_type.encode()),
+            (b"content-length", b"%d" % len(body)),
+            (b"allow", b"GET, HEAD"),
+            (b"cache-control", b"no-store"),
+            (b"x-content-type-options", b"nosniff"),
+        ]
+        await send({"type": "http.response.start", "status": int(self.status), "headers": headers})
+        await send({"type": "http.response.body", "body": body})
+
+
+class HttpServer:
+    """Serves an application at an address; with `credentials`, over TLS."""
+
+    def __init__(self, app: Application, address: str, credentials: Credentials | None) -> None:
+        self._app = app
+        self._host, self._port = parse_address(address)
+        self._credentials = credentials
+        self._connections: dict[anyio.CancelScope, None] = {}
+        self._is_for_this_machine = False
+        """Nothing protects it but that it listens on loopback."""
+
+    async def run(self, *, task_status: TaskStatus[str]) -> None:
+        """Serve until cancelled; tell the URL at the start. Raises ConfigError before that."""
+        try:
+            bound = await anyio.create_tcp_listener(
+                local_host=self._host, local_port=self._port, backlog=CONNECTIONS_MAX
+            )
+        except (OSError, UnicodeError) as error:
+            address = format_address(self._host, self._port)
+            raise ConfigError(
+                f"cannot listen on {address}: {cause_of(error)}; set another admin.listen"
+            ) from error
+        async with bound, anyio.create_task_group() as tasks:
+            host, port = bound.extra_attributes[SocketAttribute.local_address]()
+            is_plain = self._credentials is None
+            self._is_for_this_machine = is_plain and ipaddress.ip_address(host).is_loopback
+            for listener in bound.listeners:
+                tasks.start_soon(self._accept, listener, tasks)
+            task_status.started(f"{'http' if is_plain else 'https'}://{format_address(host, port)}")
+
+    async def _accept(self, listener: Any, tasks: TaskGroup) -> None:
+        while True:
+            with suppress(*_GONE):  # no descriptor is left, or the other side has gone already
+                tasks.start_soon(self._serve, await listener.accept())
+            await anyio.sleep(1 / ACCEPTS_PER_S)
+
+    async def _serve(self, stream: SocketStream) -> None:
+        if len(self._connections) >= CONNECTIONS_MAX:
+            next(iter(self._connections)).cancel()
+        with anyio.move_on_after(TIMEOUT_S) as scope:
+            self._connections[scope] = None
+            try:
+                await self._converse(stream)
+                await stream.aclose()
+            except _GONE as error:
+                log.debug("admin port: %s", cause_of(error))
+            except Exception:  # no request may stop the server
+                log.exception("admin port: a request has failed")
+            finally:
+                del self._connections[scope]
+                await anyio.aclose_forcefully(stream)
+
+    async def _converse(self, socket: SocketStream) -> None:
+        raw = socket.extra_attributes[SocketAttribute.raw_socket]()
+        if is_one_of_the_last(raw.fileno()):
+            return  # those are for the log's files
+        scope: Message = {"client": raw.getpeername()[:2], "scheme": "http"}
+        stream: ByteStream = socket
+        if self._credentials is not None:
+            tls = Tls(self._credentials, accepts=True, anonymous=True)
+            stream = secured = SecureStream(socket, tls)
+            await secured.shake_hands()
+            assert tls.proof is not None
+            scope.update({"scheme": "https", IDENTITY: tls.proof.subject})
+        exchange = _Exchange(stream)
+        try:
+            scope.update(await exchange.read_head())
+        except h11.RemoteProtocolError as error:
+            await Response("that is no HTTP request", error.error_status_hint).send(exchange.send)
+            return
+        if self._is_for_this_machine and self._is_by_foreign_name(scope):
+            text = "without TLS this port answers to its address only: use that, or localhost"
+            await Response(text, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
+        else:
+            await self._app(scope, exchange.receive, exchange.send)
+
+    def _is_by_foreign_name(self, scope: Message) -> bool:
+        """Whether a web page may have pointed its own name at this machine (DNS rebinding)."""
+        try:
+            host = urlsplit("//" + dict(scope["headers"]).get(b"host", b"").decode()).hostname
+            if host and host not in ("localhost", self._host.lower()):
+                ipaddress.ip_address(host)
+        except ValueError:
+            return True
+        return False
+
+
+class _Exchange:
+    """One request and its response, between h11's events and ASGI's messages."""
+
+    def __init__(self, stream: ByteStream) -> None:
+        self._stream = stream
+        self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
+        self._wants_body = True
+
+    async def read_head(self) -> Message:
+        while not isinstance(request := self._http.next_event(), h11.Request):
+            self._http.receive_data(await self._stream.receive(HEAD_BYTES_MAX))
+        self._wants_body = request.method != b"HEAD"
+        path, _, query = request.target.partition(b"?")
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0"},
+            "http_version": request.http_version.decode(),
+            "method": request.method.decode(),
+            "path": unquote(path),
+            "query_string": query,
+            "headers": list(request.headers),
+        }
+
+    async def receive(self) -> Message:
+        return {"type": "http.request"}
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            status = HTTPStatus(message["status"])
+            headers = [*message["headers"], (b"connection", b"close")]
+            head = h11.Response(status_code=status, headers=headers, reason=status.phrase)
+            await self._stream.send(self._http.send(head))
+        elif self._wants_body:
+            await self._stream.send(self._http.send(h11.Data(message["body"])))

@@ -1,0 +1,135 @@
+"""A server's metrics in Prometheus' format. Names are a promise: add some, and change none.
+
+They are made when they are asked for, from what the server counts anyway. No label has the name of
+a resource or a client, so their number does not grow with use.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import reduce
+from itertools import accumulate
+from operator import getitem
+from typing import Any, NamedTuple
+
+from prometheus_client import PROCESS_COLLECTOR, Metric, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
+from prometheus_client.registry import Collector
+
+from folkmoot.core.replica.routing import TURN_BOUNDS_MS
+
+CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
+_BOUNDS_STEP = 3
+"""Each third of the server's classes of turns is a bucket: about twice the one before."""
+
+
+class Plain(NamedTuple):
+    """A metric without labels. It is a counter if its name ends in _total, and else a gauge."""
+
+    name: str
+    source: str
+    """Its keys in the server's answer, with dots between them. What ends in _ms is converted."""
+    meaning: str
+
+
+PLAIN = (
+    Plain("has_leader", "has_leader", "1 while this server knows a leader."),
+    Plain("is_leader", "is_leader", "1 on the leader."),
+    Plain("is_drained", "drained", "1 while an operator has drained this server."),
+    Plain("term", "term", "Raft's term. It rises with each election."),
+    Plain("commit_index", "commit_index", "The last entry that this server knows to be committed."),
+    Plain("applied_index", "applied_index", "The last entry that it has applied."),
+    Plain(
+        "entries_applied_total",
+        "loop.entries_applied",
+        "Entries applied: about one for each write.",
+    ),
+    Plain("sessions", "sessions", "Open sessions in the cluster."),
+    Plain("sessions_lost_total", "sessions_lost", "Sessions that expired while this server led."),
+    Plain(
+        "resyncs_total",
+        "resyncs",
+        "Watchers that fell behind and missed events, while this server led.",
+    ),
+    Plain("resources", "resources", "Resources in the cluster."),
+    Plain("resources_broken", "broken", "Resources whose machine has failed."),
+    Plain(
+        "connections", "connections", "Clients connected to this server, with the one that asks."
+    ),
+    Plain("connections_limit", "connections_max", "How many it takes at most."),
+    Plain("reads_waiting", "loop.reads_waiting", "Reads that have no answer yet."),
+    Plain(
+        "commands_waiting_bytes", "loop.commands_waiting_bytes", "Commands that have no answer yet."
+    ),
+    Plain("log_bytes", "storage.size_bytes", "The size of the log."),
+    Plain("log_written_bytes_total", "storage.counters.bytes_written", "Written to the log."),
+    Plain("log_syncs_total", "storage.counters.log_syncs", "Calls of fsync for the log."),
+    Plain(
+        "log_sync_duration_seconds", "storage.sync_ewma_ms", "How long one takes: a moving average."
+    ),
+    Plain("snapshot_bytes", "storage.snapshot_bytes", "The size of the snapshot."),
+    Plain("compactions_total", "storage.counters.compactions", "Compactions of the log."),
+    Plain("disk_free_bytes", "storage.free_bytes", "Free on the disk of the data directory."),
+    Plain("disk_reserve_bytes", "storage.reserve_bytes", "What is to stay free of it."),
+    Plain(
+        "disk_low", "storage.low", "1 while less than that is free. A leader refuses writes then."
+    ),
+    Plain(
+        "memory_free_bytes", "storage.memory_free_bytes", "Memory that the process may still take."
+    ),
+    Plain("memory_low", "storage.memory_low", "1 while less than its reserve is free."),
+    Plain(
+        "certificate_expiry_timestamp_seconds", "certificate_ends_at", "When its certificate ends."
+    ),
+    Plain("time_seconds", "unix_s", "The time of day by this server's clock."),
+)
+
+
+def families(found: Mapping[str, Any]) -> Iterator[Metric]:
+    """Yield all metrics, from the server's answer. What is unknown has no value."""
+    labels = ["version", "cluster_name", "member"]
+    info = GaugeMetricFamily("folkmoot_info", "Always 1: who this is.", labels=labels)
+    info.add_metric([found["version"], found["cluster"], str(found["node_id"])], 1)
+    yield info
+    for name, source, meaning in PLAIN:
+        value: Any = reduce(getitem, source.split("."), found)
+        if value is not None and source.endswith("_ms"):
+            value /= 1000
+        kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+        yield kind(f"folkmoot_{name}", meaning, value)
+    yield from _of_members(found)
+    yield _turns(found["loop"])
+
+
+def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
+    text = "On the leader: how long it has not heard from each other member."
+    silence = GaugeMetricFamily("folkmoot_member_silence_seconds", text, labels=["member"])
+    text = "On the leader: entries that each other member has not confirmed."
+    lag = GaugeMetricFamily("folkmoot_member_lag_entries", text, labels=["member"])
+    for member in found["members"]:
+        if member["last_contact_s"] is not None:
+            silence.add_metric([str(member["node_id"])], member["last_contact_s"])
+            lag.add_metric([str(member["node_id"])], found["last_index"] - member["match_index"])
+    yield from (silence, lag)
+
+
+def _turns(loop: Mapping[str, Any]) -> Metric:
+    *below, count = accumulate(loop["turns_by_ms"])
+    bounds = [f"{bound_ms / 1000:g}" for bound_ms in TURN_BOUNDS_MS]
+    buckets = [*list(zip(bounds, below, strict=True))[::_BOUNDS_STEP], ("+Inf", count)]
+    text = "Turns of the server's loop. Everything else waits during one."
+    return HistogramMetricFamily("folkmoot_turn_duration_seconds", text, buckets, loop["busy_s"])
+
+
+class _Scrape(Collector):
+    def __init__(self, found: Mapping[str, Any]) -> None:
+        self._found = found
+
+    def collect(self) -> Iterator[Metric]:
+        yield from families(self._found)
+        yield from PROCESS_COLLECTOR.collect()
+
+
+def render(found: Mapping[str, Any]) -> str:
+    """Return the text for Prometheus, with the usual metrics of a process."""
+    return generate_latest(_Scrape(found)).decode()

@@ -1,0 +1,103 @@
+"""The admin port of a node in this process: its paths, and what it does with bad requests."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+
+import anyio
+import fastapi
+import pytest
+from anyio.abc import SocketStream
+
+import folkmoot
+from folkmoot.admin import AdminApp, HttpServer, http
+from folkmoot.core.server.server import Server
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+
+
+def node_at(address: str = "127.0.0.1:0") -> folkmoot.Node:
+    return folkmoot.Node(folkmoot.NodeConfig(admin=folkmoot.AdminConfig(listen=address)))
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[folkmoot.Node]:
+    async with node_at() as found:
+        yield found
+
+
+async def connect(url: str) -> SocketStream:
+    return await anyio.connect_tcp("127.0.0.1", int(url.rpartition(":")[2]))
+
+
+async def say(url: str, line: str, host: str = "localhost") -> tuple[int, str]:
+    answer = b""
+    async with await connect(url) as stream:
+        await stream.send(f"{line} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+        with suppress(anyio.BrokenResourceError):  # it has not read all
+            async for data in stream:
+                answer += data
+    head, _, body = answer.decode().partition("\r\n\r\n")
+    return int(head.split()[1]), body
+
+
+async def test_the_paths(node: folkmoot.Node) -> None:
+    url = node.admin_url
+    assert await say(url, "GET /health/ready?x") == (200, "ready\n")
+    assert await say(url, "HEAD /health/live") == (200, "")
+    assert "\nfolkmoot_is_leader 1.0\n" in (await say(url, "GET /metrics"))[1]
+    assert json.loads((await say(url, "GET /status.json"))[1])["role"] == "leader"
+    assert not node.server.replica.clients.connections
+    node.server.replica.drain(is_drained=True)
+    assert await say(url, "GET /health/ready") == (503, "this server is drained\n")
+    await node.stop()
+
+
+async def test_bad_requests(node: folkmoot.Node) -> None:
+    lines = {"GET /%ff": 404, "POST /metrics": 405, "\x16\x03": 400, "GET /" + "x" * 40_000: 431}
+    for line, status in lines.items():
+        assert (await say(node.admin_url, line))[0] == status
+    for host, status in {"evil.example": 421, "[": 421, "[::1]:7": 200, "127.0.0.1:7": 200}.items():
+        assert (await say(node.admin_url, "GET /metrics", host))[0] == status
+
+
+async def test_silent_connections_give_way(
+    node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(http, "CONNECTIONS_MAX", 3)
+    async with AsyncExitStack() as stack:
+        silent = [await stack.enter_async_context(await connect(node.admin_url)) for _ in range(3)]
+        assert (await say(node.admin_url, "GET /metrics"))[0] == 200
+        with anyio.fail_after(5), pytest.raises((anyio.EndOfStream, anyio.BrokenResourceError)):
+            await silent[0].receive()
+
+
+async def test_it_is_live_while_it_recovers(monkeypatch: pytest.MonkeyPatch) -> None:
+    node = node_at()
+
+    async def recover(*_: object) -> None:
+        assert (await say(node.admin_url, "GET /health/live"))[0] == 200
+        assert (await say(node.admin_url, "GET /health/ready"))[0] == 503
+        raise folkmoot.StorageError("damaged")
+
+    monkeypatch.setattr(Server, "_recover", recover)
+    with pytest.raises(folkmoot.StorageError):
+        await node.__aenter__()
+
+
+async def test_addresses_that_will_not_do(node: folkmoot.Node) -> None:
+    taken = node.admin_url.removeprefix("http://")
+    for address, why in {taken: "another admin", "0.0.0.0:0": "no cert", "7420": "no port"}.items():
+        with pytest.raises(folkmoot.ConfigError, match=why):
+            await node_at(address).__aenter__()
+
+
+async def test_mounted_into_fastapi(node: folkmoot.Node) -> None:
+    app = fastapi.FastAPI()
+    app.mount("/folkmoot", AdminApp(node))
+    async with anyio.create_task_group() as tasks:
+        url = await tasks.start(HttpServer(app, "127.0.0.1:0", None).run)
+        assert await say(url, "GET /folkmoot/health/ready") == (200, "ready\n")
+        tasks.cancel_scope.cancel()

@@ -1,0 +1,180 @@
+"""Real servers with certificates and rules, as `folkmoot check` and Prometheus see them."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from http.client import HTTPConnection, HTTPSConnection
+from typing import Any
+from urllib.parse import quote
+
+import anyio
+import pytest
+import yaml  # noqa: TID251 - the files of Prometheus
+
+from folkmoot import certificates
+from folkmoot.cli.members import look
+from folkmoot.cli.processes import LocalCluster, free_ports, local_cluster
+from folkmoot.transport.credentials import Credentials
+from tests.admin.test_metrics import FILES, needs_prometheus
+from tests.e2e.test_cli_secure import run
+
+pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
+
+
+@pytest.fixture
+def cluster() -> Iterator[LocalCluster]:
+    with local_cluster(port=0, tls=True) as found:
+        for server in found.servers:
+            with server.config_path.open("a") as file:
+                file.write('\n[admin]\nlisten = "127.0.0.1:0"\n')
+        found.start()
+        anyio.run(found.wait_ready, 30)
+        until(lambda: is_whole(found))
+        for server in found.servers:  # the same port after a restart
+            text, address = server.config_path.read_text(), address_of(found, server.node_id)
+            server.config_path.write_text(text.replace("127.0.0.1:0", address))
+        run(found.url, "access on")
+        run(found.url, "access allow prometheus folkmoot/metrics read")
+        yield found
+
+
+def is_whole(cluster: LocalCluster) -> bool:
+    view = anyio.run(lambda: look(cluster.addresses, timeout_s=2))
+    return all(one.status and one.lag == 0 for one in view.members)
+
+
+def address_of(cluster: LocalCluster, node_id: int) -> str:
+    return str(re.findall(r"https://(\S+)", cluster.server(node_id).log_path.read_text())[0])
+
+
+def get(cluster: LocalCluster, path: str, name: str = "", token: str = "") -> tuple[int, str]:
+    """Ask server 1, with the certificate of that name or with none."""
+    folder, _ = certificates.issue(cluster.directory / "certs", "client", name or "nobody")
+    context = Credentials(folder, anonymous_in="" if name else "default").current().client
+    with closing(HTTPSConnection(address_of(cluster, 1), context=context)) as connection:
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+        answer = connection.getresponse()
+        return answer.status, answer.read().decode()
+
+
+def until(find: Callable[[], object], wanted: object = True) -> None:
+    found, ends_at = None, time.monotonic() + 40
+    while found != wanted:
+        assert time.monotonic() < ends_at, found
+        time.sleep(0.1)
+        with suppress(OSError):  # it does not listen yet
+            found = find()
+
+
+def test_who_is_told_what(cluster: LocalCluster) -> None:
+    token = run(cluster.url, "token issue prometheus").strip()
+    run(cluster.url, "set wages k v")
+    until(lambda: get(cluster, "/health/ready")[0], 200)
+    for path in "/metrics", "/status.json":
+        until(lambda: get(cluster, path)[0], 403)  # noqa: B023
+    assert "\nfolkmoot_resources 1.0" in get(cluster, "/metrics", token=token)[1]
+    assert "\nfolkmoot_certificate_expiry" in get(cluster, "/metrics", "prometheus")[1]
+    assert "allow client/other 'folkmoot/metrics'" in get(cluster, "/metrics", "other")[1]
+    assert json.loads(get(cluster, "/status.json", "other")[1])["resources"] == 0
+    run(cluster.url, "token revoke prometheus")
+    until(lambda: get(cluster, "/metrics", token=token)[0], 403)
+
+    cluster.server(2).kill()
+    cluster.server(3).kill()
+    until(lambda: "\nfolkmoot_has_leader 0" in get(cluster, "/metrics", "prometheus")[1])
+    assert get(cluster, "/health/ready")[0] == 503
+    cluster.server(1).kill()
+    cluster.server(1).start()
+    until(lambda: get(cluster, "/status.json", "other")[0], 200)
+    assert get(cluster, "/metrics", "other")[0] == 503, "it does not know yet that there are rules"
+    assert get(cluster, "/health/live")[0] == 200
+
+
+def faults(cluster: LocalCluster) -> Iterator[str]:
+    """Do one harm after the other, and say which."""
+    victim = cluster.server(anyio.run(cluster.wait_ready, 30) % 3 + 1)
+    victim.signal(signal.SIGSTOP)
+    yield "paused"
+    victim.signal(signal.SIGCONT)
+    until(lambda: is_whole(cluster))
+    yield "none"
+    victim = cluster.server(anyio.run(cluster.wait_ready, 30) % 3 + 1)
+    victim.kill()
+    yield "killed"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FOLKMOOT_STORAGE_RESERVE_BYTES", str(1 << 40))
+        victim.start()
+    until(lambda: is_whole(cluster))
+    if shutil.disk_usage(cluster.directory).free < 1 << 40:
+        yield "full"
+    cluster.kill()
+    yield "all killed"
+
+
+def test_check(cluster: LocalCluster) -> None:
+    assert "certificate_1=364" in run(cluster.url, "check")
+    assert "for 364 more days" in run(cluster.url, "check --critical certificate=400", 2)
+    assert "UNKNOWN - 'dsik=1' is no limit" in run(cluster.url, "check --warning dsik=1", 3)
+    expected = {
+        "paused": (1, "WARNING - members down: 1"),
+        "none": (0, "OK"),
+        "killed": (1, "WARNING - members down: 1"),
+        "full": (1, "disk low"),
+        "all killed": (2, "CRITICAL - no server answers"),
+    }
+    for fault in faults(cluster):
+        code, text = expected[fault]
+        assert text in run(cluster.url, "check", code)
+
+
+@pytest.fixture
+def prometheus(cluster: LocalCluster) -> Iterator[Callable[[str], list[Any]]]:
+    """Run it from the files that users get, but in a hurry; yield how to ask it."""
+    folder, address = cluster.directory, f"127.0.0.1:{free_ports(1)[0]}"
+    certificates.issue(folder / "certs", "client", "prometheus")
+    config = yaml.safe_load((FILES / "prometheus.yml").read_text().replace("15s", "1s"))
+    (job,) = config["scrape_configs"]
+    job["static_configs"] = [{"targets": [address_of(cluster, one) for one in (1, 2, 3)]}]
+    (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
+    (folder / "alerts.yml").write_text((FILES / "alerts.yml").read_text().replace(": 1m", ": 1s"))
+
+    def query(text: str) -> list[Any]:
+        with closing(HTTPConnection(address)) as connection:
+            connection.request("GET", f"/api/v1/query?query={quote(text)}")
+            answer = connection.getresponse()
+            return list(json.load(answer)["data"]["result"]) if answer.status == 200 else []
+
+    words = ["--config.file=prometheus.yml", "--storage.tsdb.path=series", "--web.listen-address"]
+    with subprocess.Popen(["prometheus", *words, address], cwd=folder) as process:
+        yield query
+        process.kill()
+
+
+@needs_prometheus
+def test_alerts_and_dashboard(
+    cluster: LocalCluster, prometheus: Callable[[str], list[Any]]
+) -> None:
+    def firing() -> set[str]:
+        found = prometheus('ALERTS{alertstate="firing"}')
+        return {one["metric"]["alertname"].removeprefix("Folkmoot") for one in found}
+
+    panels = json.loads((FILES / "dashboard.json").read_text().replace("$job", "folkmoot"))[
+        "panels"
+    ]
+    until(lambda: [one["title"] for one in panels if not prometheus(one["targets"][0]["expr"])], [])
+    expected = {
+        "paused": {"ServerDown", "MemberAway"},
+        "none": set(),
+        "killed": {"ServerDown", "MemberAway"},
+        "full": {"DiskLow"},
+        "all killed": {"ServerDown", "NoLeader"},
+    }
+    for fault in faults(cluster):
+        until(firing, expected[fault])
