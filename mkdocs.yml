@@ -105,6 +105,7 @@ nav:
   - Operate:
       - operations.md
       - monitoring.md
+      - Threat model: threat-model.md
       - members.md
   - Moving here:
       - moving/kazoo.md

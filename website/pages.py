@@ -66,6 +66,7 @@ def on_files(files: Files, config: Any) -> Files:
     """Add the pages that are made here."""
     made = {
         "contributing.md": (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8"),
+        "threat-model.md": (ROOT / "SECURITY.md").read_text(encoding="utf-8"),
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
         "wide.css": ".md-grid { max-width: 82rem; }\n",  # for programs with remarks at their side
         "reference/errors.md": _reference("Errors", _errors()),
@@ -79,6 +80,8 @@ def on_files(files: Files, config: Any) -> Files:
         rows.append(f"| [{path.name}]({path.stem}.md) | {purpose} |")
         made[f"examples/{path.stem}.md"] = f"# {path.name}\n\n```python\n{source}```\n"
     made["examples/index.md"] = "# Examples\n\n| program | |\n|---|---|\n" + "\n".join(rows) + "\n"
+    for path in (ROOT / "deploy").rglob("*.*"):
+        made[path.relative_to(ROOT).as_posix()] = path.read_text(encoding="utf-8")
     for name, text in made.items():
         files.append(File.generated(config, name, content=text))
     return files
@@ -94,8 +97,10 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)
+    markdown = re.sub(r"\]\((?:\.\./)*SECURITY\.md", f"]({up}threat-model.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CHANGELOG\.md", f"]({up}changelog.md", markdown)
-    if page.file.src_uri == "contributing.md":
+    markdown = re.sub(r"\]\((?:\.\./)+deploy/", f"]({up}deploy/", markdown)
+    if page.file.src_uri in ("contributing.md", "threat-model.md"):
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\(LICENSE\)", r"\1", markdown)
     return _COMMENT.sub("", markdown)

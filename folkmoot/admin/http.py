@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ipaddress
 import logging
+import re
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
 from http import HTTPStatus
@@ -41,7 +42,15 @@ CONNECTIONS_MAX = 64
 ACCEPTS_PER_S = 50
 TIMEOUT_S = 10.0
 """For all of a connection."""
-HEAD_BYTES_MAX = 16 << 10
+HEAD_BYTES_MAX = 8 << 10
+HEAD_LINES_MAX = 64
+_READ_BYTES = 1 << 10
+_HEAD_END = re.compile(rb"\n\r?\n")
+_BLANKS_MAX = 16
+_UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
+"""h11 takes seconds to refuse a header of many blanks and a control character."""
+_PAUSE_S = 0.005
+"""Between two pieces of requests, however many come at one moment."""
 _GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttributeLookupError
 
 
@@ -75,6 +84,7 @@ class HttpServer:
         self._host, self._port = parse_address(address)
         self._credentials = credentials
         self._connections: dict[anyio.CancelScope, None] = {}
+        self._turn = anyio.Lock()
         self._is_for_this_machine = False
         """Nothing protects it but that it listens on loopback."""
 
@@ -133,9 +143,9 @@ class HttpServer:
             scope.update({"scheme": "https", IDENTITY: tls.proof.subject})
         exchange = _Exchange(stream)
         try:
-            scope.update(await exchange.read_head())
+            scope.update(await exchange.read_head(self._turn))
         except h11.RemoteProtocolError as error:
-            await Response("that is no HTTP request", error.error_status_hint).send(exchange.send)
+            await Response("no HTTP, or too long a head", error.error_status_hint).send(exchange.send)
             return
         if self._is_for_this_machine and self._is_by_foreign_name(scope):
             text = "without TLS this port answers to its address only: use that, or localhost"
@@ -162,9 +172,19 @@ class _Exchange:
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._wants_body = True
 
-    async def read_head(self) -> Message:
-        while not isinstance(request := self._http.next_event(), h11.Request):
-            self._http.receive_data(await self._stream.receive(HEAD_BYTES_MAX))
+    async def read_head(self, turn: anyio.Lock) -> Message:
+        head = b""
+        while not _HEAD_END.search(head):
+            head += (data := await self._stream.receive(_READ_BYTES))
+            if len(head) > HEAD_BYTES_MAX or head.count(b"\n") > HEAD_LINES_MAX:
+                raise h11.RemoteProtocolError("", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+            if _UNUSUAL.search(head, len(head) - len(data) - _BLANKS_MAX):
+                raise h11.RemoteProtocolError("")
+            async with turn:
+                await anyio.sleep(_PAUSE_S)
+        self._http.receive_data(head)
+        request = self._http.next_event()
+        assert isinstance(request, h11.Request), "h11 ends a head where _HEAD_END does"
         self._wants_body = request.method != b"HEAD"
         path, _, query = request.target.partition(b"?")
         return {

@@ -104,7 +104,7 @@ class Trust:
     authorities: frozenset[bytes]
     authorities_end_at: tuple[float, ...]
     ends_at: float
-    """When this process's own certificate or the last authority expires, in Unix seconds."""
+    """When this process's own certificate or an authority expires, in Unix seconds."""
 
     def identify(self, connection: ssl.SSLObject) -> Proof:
         """Return who the other side of a finished handshake is.
@@ -220,7 +220,7 @@ class Credentials:
             ) from error
         authorities = frozenset(server.get_ca_certs(binary_form=True))
         ends = tuple(_end_of(one) for one in server.get_ca_certs())
-        ends_at = min(ends_at, max(ends, default=math.inf))
+        ends_at = min([ends_at, *(at for at in ends if at > _now())])
         return Trust(cluster, subject, client, server, anonymous, authorities, ends, ends_at)
 
     def _new_context(self, side: int) -> SSLContext:

@@ -15,6 +15,12 @@ RECORD_BYTES = 16 << 10
 """The most that one record of TLS carries."""
 HANDSHAKE_BYTES_MAX = 32 << 10
 """A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
+EMPTY_RECORDS_MAX = 8
+"""Records without data in _RECORDS_PER_KEY others. They change keys, which takes time."""
+_RECORDS_PER_KEY = 10_000
+_HEADER_BYTES = 5
+"""Of a record; the last two are its length."""
+_ENCRYPTED_BYTES_MAX = _HEADER_BYTES + RECORD_BYTES + 256
 _PIECE_BYTES = 64 << 10
 """Data passes in pieces, because OpenSSL's buffers never shrink."""
 
@@ -37,7 +43,9 @@ class Tls:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = (trust.anonymous if anonymous else trust.server) if accepts else trust.client
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=accepts)
-        self._handshake_bytes = 0
+        self._handshake_bytes = self._records = self._empty_records = 0
+        self._unread = b""
+        """What has come and OpenSSL has not got. It begins with a record."""
 
     def shake(self, data: bytes | memoryview) -> bytes:
         """Go on with the handshake; return what to send, which after a failure says why."""
@@ -45,6 +53,7 @@ class Tls:
         try:
             self._ssl.do_handshake()
             self.proof = self._trust.identify(self._ssl)
+            self._unread = self._incoming.read()
         except ssl.SSLWantReadError:
             if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
                 self.failure = f"TLS: a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"
@@ -68,20 +77,33 @@ class Tls:
         return self._outgoing.read()
 
     def decrypt(self, data: bytes | memoryview) -> bytes:
-        """Return the contents of all records that are complete with `data`."""
-        if len(data) > _PIECE_BYTES:
-            starts = range(0, len(data), _PIECE_BYTES)
-            return b"".join([self.decrypt(data[at : at + _PIECE_BYTES]) for at in starts])
-        if self.failure or self.has_ended:
-            return b""
-        incoming, parts = self._incoming, []
-        incoming.write(data)
-        try:
-            while incoming.pending and not self.has_ended:  # a read takes one whole record
+        """Return the contents of all records that are complete with `data`.
+
+        OpenSSL gets one at a time: else it works through any number of empty ones in one call.
+        """
+        if self._unread:
+            data = self._unread + data
+        at, size, parts = 0, len(data), []
+        while size - at >= _HEADER_BYTES and not (self.failure or self.has_ended):
+            end = at + _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
+            if end > size and end - at <= _ENCRYPTED_BYTES_MAX:
+                break  # the rest comes later; one that is too long is refused by OpenSSL
+            self._incoming.write(data[at:end])
+            at = end
+            try:
                 parts.append(part := self._ssl.read(RECORD_BYTES))
                 self.has_ended = not part
-        except ssl.SSLWantReadError:
-            pass  # the rest of the record comes later
-        except ssl.SSLError as error:
-            self.failure = f"TLS: {why(error)}"
+            except ssl.SSLWantReadError:
+                self._count_empty()
+            except ssl.SSLError as error:
+                self.failure = f"TLS: {why(error)}"
+        self._records += len(parts)
+        self._unread = b"" if self.failure or self.has_ended else bytes(data[at:])
         return b"".join(parts)
+
+    def _count_empty(self) -> None:
+        if self._records >= _RECORDS_PER_KEY:
+            self._records = self._empty_records = 0
+        self._empty_records += 1
+        if self._empty_records > EMPTY_RECORDS_MAX:
+            self.failure = f"TLS: more than {EMPTY_RECORDS_MAX} records without data"

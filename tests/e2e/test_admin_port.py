@@ -57,6 +57,7 @@ async def test_the_paths(node: folkmoot.Node) -> None:
 
 async def test_bad_requests(node: folkmoot.Node) -> None:
     lines = {"GET /%ff": 404, "POST /metrics": 405, "\x16\x03": 400, "GET /" + "x" * 40_000: 431}
+    lines |= {"GET / HTTP/1.1\na:" + " " * 99: 400, "GET / HTTP/1.1" + "\na:" * 99: 431, "\n": 400}
     for line, status in lines.items():
         assert (await say(node.admin_url, line))[0] == status
     for host, status in {"evil.example": 421, "[": 421, "[::1]:7": 200, "127.0.0.1:7": 200}.items():

@@ -258,6 +258,7 @@ class Gatekeeper:
         return status | {
             "sessions": len(state.sessions.by_identity.get(identity, ())),
             "resources": state.directory.quotas.created[identity],
+            "storage": status["storage"] | {"directory": ""},
             "broken": 0,
             "broken_resources": [],
         }
