@@ -57,6 +57,11 @@ PLAIN = (
         "connections", "connections", "Clients connected to this server, with the one that asks."
     ),
     Plain("connections_limit", "connections_max", "How many it takes at most."),
+    Plain(
+        "access_denied_total",
+        "access_denied",
+        "Connections and operations that this server denied on arrival, by a rule or a token.",
+    ),
     Plain("reads_waiting", "loop.reads_waiting", "Reads that have no answer yet."),
     Plain(
         "commands_waiting_bytes", "loop.commands_waiting_bytes", "Commands that have no answer yet."

@@ -93,6 +93,8 @@ class Gatekeeper:
 
     def audit(self, event: str, connection: ClientConnection, /, **details: object) -> None:
         """Note what a connection has done, or was refused."""
+        if event == DENIED:
+            self._replica.counts.access_denied += 1
         if self.record is not None:
             details = {"origin": connection.origin, "session": connection.session_id, **details}
             self.record(Audited(event, connection.identity, details))

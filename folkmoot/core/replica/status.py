@@ -89,6 +89,7 @@ def metrics(replica: Replica, now: float) -> dict[str, object]:
         "is_leader": replica.raft.leader == replica.node_id,
         "sessions_lost": replica.counts.sessions_lost,
         "resyncs": replica.counts.resyncs,
+        "access_denied": replica.counts.access_denied,
     }
 
 

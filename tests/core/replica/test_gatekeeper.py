@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
-from folkmoot.core.replica.status import ADMIN_OPERATIONS
+from folkmoot.core.replica.status import ADMIN_OPERATIONS, metrics
 from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.sessions import hash_secret
 from tests.core.scratch import named
@@ -184,3 +184,16 @@ def test_a_token_ends_also_after_the_policy_has_changed() -> None:
     assert ann.do([MINE, "clear", []]) == []
     world.members[1].replica.raft.state.unix_ms = lambda: 1000_000
     world.members.until(lambda: ann.is_closed, 2)
+
+
+def test_each_denial_is_counted_once_by_the_server_that_was_asked() -> None:
+    world = cluster(3)
+    ann, other = Caller(world, ANN), named("x", "map")
+    ann.open()
+    ann.do([MINE, "clear", []], [other, "clear", []])
+    ann.read([other, "get", ["k"]])
+    ann.ask(FrameType.ADMIN, 1, "metrics", [])
+    Caller(world, token="c:wrong")
+    Caller(world, "client/root").ask(FrameType.ADMIN, 1, "drain", [False])  # audited, not denied
+    world.members.settle()
+    assert [metrics(one.replica, 0)["access_denied"] for one in world.members.up] == [4, 0, 0]
