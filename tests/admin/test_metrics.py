@@ -119,3 +119,9 @@ def test_each_alert_fires_when_it_should_and_not_else(tmp_path: Path) -> None:
     path = tmp_path / "tests.yml"
     path.write_text(yaml.safe_dump({"rule_files": [str(FILES / "alerts.yml")], "tests": tests}))
     promtool("test", "rules", path)
+
+
+async def test_lag_is_what_a_member_has_not_confirmed(found: dict[str, Any]) -> None:
+    found["last_index"] = 10
+    found["members"] = [{"node_id": 2, "last_contact_s": 0.0, "match_index": 7}]
+    assert '\nfolkmoot_member_lag_entries{member="2"} 3.0\n' in render(found)

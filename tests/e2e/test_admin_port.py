@@ -101,3 +101,15 @@ async def test_mounted_into_fastapi(node: folkmoot.Node) -> None:
         url = await tasks.start(HttpServer(app, "127.0.0.1:0", None).run)
         assert await say(url, "GET /folkmoot/health/ready") == (200, "ready\n")
         tasks.cancel_scope.cancel()
+
+
+async def test_too_many_requests(node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    for limit, status in (0, 503), (1, 200), (1, 200):  # each gives its place back
+        monkeypatch.setattr("folkmoot.admin.app.REQUESTS_MAX", limit)
+        assert (await say(node.admin_url, "GET /metrics"))[0] == status
+
+
+async def test_a_node_that_has_failed_is_not_live(node: folkmoot.Node) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(node, "failed", folkmoot.StorageError("damaged"))
+        assert (await say(node.admin_url, "GET /health/live"))[0] == 503
