@@ -93,7 +93,7 @@ HELD_BY = {
     "_Reader": "tests/core/storage/test_encryption.py",
     "Credentials": "tests/e2e/test_handshakes.py",
     "Handshakes": "tests/e2e/test_handshakes.py",
-    "Tls": "tests/e2e/test_handshakes.py",
+    "Tls": "tests/transport/test_tls.py",
     "AuditTrail": "tests/e2e/test_access.py",
     "Authorizer": "tests/core/state/test_access.py",
     "Gatekeeper": "tests/core/replica/test_gatekeeper.py",

@@ -54,6 +54,7 @@ REFERENCE = {
         "Settings",
         [
             *("folkmoot.ClientConfig", "folkmoot.NodeConfig", "folkmoot.Member"),
+            *("folkmoot.AdminConfig", "folkmoot.AuditConfig"),
             *("folkmoot.RaftConfig", "folkmoot.StorageConfig", "folkmoot.LimitsConfig"),
         ],
     ),

@@ -8,7 +8,14 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No server of {{ $labels.job }} says that it leads."
-          description: "Start a majority of the voters, and let them reach each other."
+          description: "Start a majority of the voters, and let them reach each other. If all seem down, look at Prometheus' own certificate and right first."
+      - alert: FolkmootAllDrained
+        expr: min by (job) (folkmoot_is_drained) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "All servers of {{ $labels.job }} that are up are drained."
+          description: "No client gets a session: `folkmoot drain N --undo`."
       - alert: FolkmootServerDown
         expr: up{job=~"folkmoot.*"} == 0
         for: 1m
@@ -63,12 +70,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within three weeks."
-          description: "Issue it again under the same name. No restart is needed."
+          summary: "The certificate of {{ $labels.instance }}, or an authority, ends within three weeks."
+          description: "`folkmoot certs show` says which. Issue it again, or change the authority. No restart is needed."
       - alert: FolkmootSlowTurns
         expr: >-
           increase(folkmoot_turn_duration_seconds_count[5m])
           - ignoring (le) increase(folkmoot_turn_duration_seconds_bucket{le="0.157772"}[5m]) > 3
+          or increase(folkmoot_late_turns_total[5m]) > 3
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -145,7 +145,9 @@ class HttpServer:
         try:
             scope.update(await exchange.read_head(self._turn))
         except h11.RemoteProtocolError as error:
-            await Response("no HTTP, or too long a head", error.error_status_hint).send(exchange.send)
+            await Response("no HTTP, or too long a head", error.error_status_hint).send(
+                exchange.send
+            )
             return
         if self._is_for_this_machine and self._is_by_foreign_name(scope):
             text = "without TLS this port answers to its address only: use that, or localhost"

@@ -42,7 +42,7 @@ PLAIN = (
     Plain(
         "entries_applied_total",
         "loop.entries_applied",
-        "Entries applied: about one for each write.",
+        "About one for each write; a start applies the log again.",
     ),
     Plain("sessions", "sessions", "Open sessions in the cluster."),
     Plain("sessions_lost_total", "sessions_lost", "Sessions that expired while this server led."),
@@ -66,6 +66,7 @@ PLAIN = (
     Plain(
         "commands_waiting_bytes", "loop.commands_waiting_bytes", "Commands that have no answer yet."
     ),
+    Plain("late_turns_total", "late_turns", "Turns of the loop that began over 150 ms too late."),
     Plain("log_bytes", "storage.size_bytes", "The size of the log."),
     Plain("log_written_bytes_total", "storage.counters.bytes_written", "Written to the log."),
     Plain("log_syncs_total", "storage.counters.log_syncs", "Calls of fsync for the log."),
@@ -84,7 +85,9 @@ PLAIN = (
     ),
     Plain("memory_low", "storage.memory_low", "1 while less than its reserve is free."),
     Plain(
-        "certificate_expiry_timestamp_seconds", "certificate_ends_at", "When its certificate ends."
+        "certificate_expiry_timestamp_seconds",
+        "certificate_ends_at",
+        "When its certificate ends, or an authority in its ca.crt.",
     ),
     Plain("time_seconds", "unix_s", "The time of day by this server's clock."),
 )

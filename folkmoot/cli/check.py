@@ -40,9 +40,12 @@ MEASURES = {
     "clients": Measure("has {}% of the clients it takes", {State.WARNING: 80, State.CRITICAL: 95}),
     "disk": Measure("has {:,} MB left above its reserve", {State.WARNING: 500}, -1),
     "certificate": Measure(
-        "has a certificate for {:,} more days", {State.WARNING: 21, State.CRITICAL: 3}, -1
+        "has a certificate or authority for {:,} more days",
+        {State.WARNING: 21, State.CRITICAL: 3},
+        -1,
     ),
 }
+SILENCE_MAX_S = 5
 Problem = tuple[State, str]
 
 
@@ -54,7 +57,17 @@ class Reading(NamedTuple):
     value: int
 
 
-@click.command(cls=CliCommand)
+class _Plugin(CliCommand):
+    """A mistyped option must not end with 2, which means CRITICAL."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            ctx.exit(_report(ctx.obj, [(State.UNKNOWN, error.format_message())], []))
+
+
+@click.command(cls=_Plugin)
 @click.option("--warning", multiple=True, metavar="NAME=N", help="Warn at this value.")
 @click.option("--critical", multiple=True, metavar="NAME=N", help="Be critical at this value.")
 @click.pass_obj
@@ -105,15 +118,7 @@ def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
 
 def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Problem]:
     """Return what is wrong, the worst first."""
-    found: list[Problem] = []
-    if view.leader is None:
-        found.append((State.CRITICAL, "no leader"))
-    for one in view.members:
-        if one.shortage:
-            state = State.CRITICAL if one is view.leader else State.WARNING
-            found.append((state, f"member {one.node_id}: {one.shortage}"))
-    if broken := view.best.get("broken"):
-        found.append((State.WARNING, f"broken resources: {broken}"))
+    found = list(_faults(view))
     down = ", ".join(one.client_address for one in view.members if one.status is None)
     for name, member, value in _readings(view):
         words, limits, sign = measures[name]
@@ -124,6 +129,32 @@ def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Prob
                 (max(reached), f"member {member} {text}" if member else f"{text} ({down})")
             )
     return sorted(found, key=lambda problem: -problem[0])
+
+
+def _faults(view: ClusterView) -> Iterator[Problem]:
+    """Yield the problems that are no matter of a limit."""
+    up = [one for one in view.members if one.status]
+    if view.leader is None:
+        said = view.best.get("leader")
+        yield State.CRITICAL, f"the leader, member {said}, does not answer" if said else "no leader"
+    elif all(one.is_drained or _is_cut_off(one, view) for one in up):
+        yield State.CRITICAL, "no member takes clients"
+    for one in up:
+        if one.shortage:
+            state = State.CRITICAL if one is view.leader else State.WARNING
+            yield state, f"member {one.node_id}: {one.shortage}"
+        if one.is_drained:
+            yield State.WARNING, f"member {one.node_id} is drained"
+        if view.leader is not None and _is_cut_off(one, view):
+            yield State.WARNING, f"member {one.node_id} is cut off from the leader"
+    if broken := view.best.get("broken"):
+        yield State.WARNING, f"broken resources: {broken}"
+
+
+def _is_cut_off(member: MemberView, view: ClusterView) -> bool:
+    silences = {one["node_id"]: one.get("last_contact_s") for one in view.best.get("members", ())}
+    is_silent = (silences.get(member.node_id) or 0) > SILENCE_MAX_S
+    return is_silent or member.role in ("pre_candidate", "candidate")
 
 
 def _readings(view: ClusterView) -> Iterator[Reading]:

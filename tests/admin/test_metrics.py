@@ -26,6 +26,7 @@ needs_prometheus = pytest.mark.skipif(
 SLOW = 'turn_duration_seconds_bucket{le="0.157772"}'
 STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "NoLeader": {"is_leader": ("1+0", "0+0")},
+    "AllDrained": {"is_drained": ("0+0", "1+0")},
     "ServerDown": {"up": ("1+0", "0+0")},
     "MemberAway": {"member_silence_seconds": ("0.1+0", "0+60")},
     "ManyElections": {"term": ("90+0", "1+1")},

@@ -14,7 +14,7 @@ TIGHT = {"free_bytes": 1500e6, "reserve_bytes": 1000e6}
 
 def view(*, leads: bool = True, **said: Any) -> ClusterView:
     status = {"connections": 1, "connections_max": 100, "term": 1, "commit_index": 1, **said}
-    one = MemberView(1, "c:1", "p:1", True, False, 0, "", status)
+    one = MemberView(1, "c:1", "p:1", True, False, 0, "", {"role": "leader", **status})
     return ClusterView((one,), one if leads else None)
 
 
@@ -24,6 +24,9 @@ def view(*, leads: bool = True, **said: Any) -> ClusterView:
         ({"connections": 79}, []),
         ({"connections": 80}, [State.WARNING]),
         ({"connections": 95, "broken": 1}, [State.CRITICAL, State.WARNING]),
+        ({"drained": True}, [State.CRITICAL, State.WARNING]),
+        ({"role": "pre_candidate"}, [State.CRITICAL, State.WARNING]),
+        ({"members": [{"node_id": 1, "last_contact_s": 9}]}, [State.CRITICAL, State.WARNING]),
         ({"leads": False}, [State.CRITICAL]),
         ({"storage": {"low": True}}, [State.CRITICAL]),
         ({"storage": TIGHT}, [State.WARNING]),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 
@@ -53,6 +54,12 @@ async def test_the_paths(node: folkmoot.Node) -> None:
     node.server.replica.drain(is_drained=True)
     assert await say(url, "GET /health/ready") == (503, "this server is drained\n")
     await node.stop()
+
+
+async def test_a_blocked_event_loop_is_counted(node: folkmoot.Node) -> None:
+    await say(node.admin_url, "GET /health/ready")
+    time.sleep(min(node.server.replica.due_at - node.server.clock(), 10) + 0.5)  # noqa: ASYNC251
+    assert "\nfolkmoot_late_turns_total 0.0" not in (await say(node.admin_url, "GET /metrics"))[1]
 
 
 async def test_bad_requests(node: folkmoot.Node) -> None:

@@ -47,7 +47,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 def is_whole(cluster: LocalCluster) -> bool:
     view = anyio.run(lambda: look(cluster.addresses, timeout_s=2))
-    return all(one.status and one.lag == 0 for one in view.members)
+    return all(one.role in ("leader", "follower") and one.lag == 0 for one in view.members)
 
 
 def address_of(cluster: LocalCluster, node_id: int) -> str:
@@ -122,6 +122,7 @@ def test_check(cluster: LocalCluster) -> None:
     assert "certificate_1=364" in run(cluster.url, "check")
     assert "for 364 more days" in run(cluster.url, "check --critical certificate=400", 2)
     assert "UNKNOWN - 'dsik=1' is no limit" in run(cluster.url, "check --warning dsik=1", 3)
+    assert "UNKNOWN - No such option" in run(cluster.url, "check --warnign disk=1", 3)
     expected = {
         "paused": (1, "WARNING - members down: 1"),
         "none": (0, "OK"),

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from folkmoot.core.audit import DENIED
 from folkmoot.core.client_frames import (
     DIRECTORY,
     PROTOCOL_VERSION,
@@ -506,6 +507,7 @@ class Clients:
             return
         session = self.replica.multiplexer.sessions.get(opened.session_id)
         if session is not None and session.identity != connection.identity:
+            self.replica.gatekeeper.audit(DENIED, connection, operation="open a session")
             self.refuse(connection, PermissionDenied("this secret is another identity's"))
             return
         self.replica.gatekeeper.is_current = True

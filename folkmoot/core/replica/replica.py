@@ -136,8 +136,6 @@ class Replica:
         self.multiplexer = multiplexer
         self.certificate_ends_at: Callable[[], float | None] = lambda: None
         """In Unix seconds; None without TLS."""
-        self._replayed_to = raft.last_index
-        """Entries up to this one may have been applied before this start."""
         self.storage = storage
         self.peers = peers
         self.counts = Counts()
@@ -476,7 +474,7 @@ class Replica:
 
     def _count_losses(self, applied: Applied) -> None:
         """Only the leader counts, and not what it replays: else each restart raised an alarm."""
-        if self.raft.is_leader_ready and self.multiplexer.index > self._replayed_to:
+        if self.raft.is_leader_ready:
             self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
             self.counts.resyncs += applied.resyncs
 

@@ -47,6 +47,7 @@ class Counts:
     groups_dropped: int = 0
     """Forwarded groups that were out of order or refused here; they come again."""
     stalls: int = 0
+    late_turns: int = 0
     sessions_lost: int = 0
     resyncs: int = 0
     access_denied: int = 0

@@ -88,6 +88,7 @@ def metrics(replica: Replica, now: float) -> dict[str, object]:
         "has_leader": replica.raft.leader is not None,
         "is_leader": replica.raft.leader == replica.node_id,
         "sessions_lost": replica.counts.sessions_lost,
+        "late_turns": replica.counts.late_turns,
         "resyncs": replica.counts.resyncs,
         "access_denied": replica.counts.access_denied,
     }

@@ -70,6 +70,8 @@ log = logging.getLogger("folkmoot.server")
 
 IDLE_S = 10.0
 """The loop turns at least this often, whatever its timers say."""
+LATE_S = 0.15
+"""A turn that begins so long after it was due is counted: something else had the event loop."""
 LET_RUN_S = 0.01
 """What takes long lets others run this often."""
 STOP_TIMEOUT_S = 5.0
@@ -384,10 +386,14 @@ class Server:
         writes_at_once = self.transport.can_write_at_once
         try:
             while True:
-                await self.wakeup.wait(min(max(replica.due_at - clock(), 0.0), IDLE_S))
+                now = clock()
+                wait_s = min(max(replica.due_at - now, 0.0), IDLE_S)
+                await self.wakeup.wait(wait_s)
                 if self._stopping and self._may_stop():
                     break
                 begun = self._turn()
+                if begun - now > wait_s + LATE_S:
+                    replica.counts.late_turns += 1
                 while disk.inline:
                     # What this turn sent leaves before the own disk is asked (§10.2.1).
                     if not writes_at_once and self.peers.links:

@@ -1,0 +1,56 @@
+"""TLS on one connection, without sockets: records in any pieces, and records without data."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.hashes import SHA384
+from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
+
+from folkmoot import certificates
+from folkmoot.transport.credentials import Credentials
+from folkmoot.transport.tls import EMPTY_RECORDS_MAX, Tls
+
+
+def pair(folder: Path) -> tuple[Tls, Tls, bytes]:
+    """Return client and server, and the end of the handshake, which the server has not got."""
+    certificates.make_authority(folder, "test")
+    credentials = Credentials(certificates.issue(folder, "node", "1")[0])
+    credentials.current().client.keylog_filename = str(folder / "keys")
+    client, server = Tls(credentials, accepts=False), Tls(credentials, accepts=True)
+    return client, server, client.shake(server.shake(client.shake(b"")))
+
+
+@pytest.mark.parametrize("size", [1, 4, 5, 23, 16_406, 200_000])
+def test_records_come_in_any_pieces(tmp_path: Path, size: int) -> None:
+    client, server, end = pair(tmp_path)
+    sent = [b"a", b"b" * 70_000, b"c"]
+    data = b"".join(map(client.encrypt, sent))
+    server.shake(end + data[:size])
+    pieces = [memoryview(data)[at : at + size] for at in range(size, len(data), size)]
+    assert server.decrypt(b"") + b"".join(map(server.decrypt, pieces)) == b"".join(sent)
+    server.decrypt(b"\x17\x03\x03\xff\xff")
+    assert server.failure, "a record that is too long is not waited for"
+
+
+def test_a_flood_of_key_updates_ends_the_connection(tmp_path: Path) -> None:
+    """Python cannot send them, so they are made here (RFC 8446, 4.6.3 and 7)."""
+    _, server, end = pair(tmp_path)
+    server.shake(end)
+    words = (tmp_path / "keys").read_text().split()
+    secret = bytes.fromhex(words[words.index("CLIENT_TRAFFIC_SECRET_0") + 2])
+
+    def derived(label: bytes, size: int) -> bytes:
+        info = bytes([0, size, 6 + len(label)]) + b"tls13 " + label + b"\0"
+        return HKDFExpand(SHA384(), size, info).derive(secret)
+
+    header, update, records = b"\x17\x03\x03\0\x16", b"\x18\0\0\x01\0\x16", []
+    for _ in range(2 * EMPTY_RECORDS_MAX):
+        cipher = AESGCM(derived(b"key", 32))
+        records.append(header + cipher.encrypt(derived(b"iv", 12), update, header))
+        secret = derived(b"traffic upd", 48)
+    assert (server.decrypt(b"".join(records[:EMPTY_RECORDS_MAX])), server.failure) == (b"", "")
+    server.decrypt(b"".join(records[EMPTY_RECORDS_MAX:]))
+    assert "records without data" in server.failure
