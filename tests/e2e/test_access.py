@@ -133,11 +133,16 @@ async def test_the_least_rights_for_a_queue(cluster: LocalCluster) -> None:
         say(cluster, f"access {words}")
     say(cluster, "pub post/news hello", FOLKMOOT_TLS_TOKEN=token)
     async with client(cluster, "taker") as taker:
-        with pytest.raises(folkmoot.TaskTimeout):
-            async with taker.queue("post/jobs").take(timeout=0.05):  # it is the creator
+
+        async def put_when_it_waits() -> None:  # so the taker is the queue's creator
+            while not await taker.resources():
                 pass
-        say(cluster, f"queue put post/jobs {'x' * 2000}", FOLKMOOT_TLS_TOKEN=token)
-        used = say(cluster, "access quota taker")
+            say(cluster, f"queue put post/jobs {'x' * 2000}", FOLKMOOT_TLS_TOKEN=token)
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(put_when_it_waits)
+            async with taker.queue("post/jobs").take():
+                used = say(cluster, "access quota taker")
         assert "resources\t1" in used
         assert "bytes\t0\t1000" in used
         with anyio.fail_after(20), pytest.raises(folkmoot.PermissionDenied):
