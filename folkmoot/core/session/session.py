@@ -249,7 +249,8 @@ class SessionClient:
         self._is_looked_at = True
         if self.session.owns and now >= self.signs.local_deadline:
             self._doom("no sign of life was acknowledged until the local deadline", now)
-        if self._hurried and not self.bound:
+        # A session that is CONNECTED and not bound is on its way to a server that serves.
+        if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
         if self.state is ConnectionState.CONNECTED and now >= self.signs.doubtful_at:
             self.suspend("signs of life are not acknowledged")

@@ -699,3 +699,18 @@ def test_where_another_cluster_begins_later_is_found_as_well() -> None:
     client.wait(32.0)
     client.trial_receives(FrameType.REFUSED, "other_cluster", "the client belongs to cluster 01")
     assert "belongs to another cluster than the other addresses" in client.warnings[-1]
+
+
+@pytest.mark.parametrize("closes_first", [True, False])
+def test_who_closes_in_a_hurry_on_the_way_to_the_leader_closes_there(closes_first: bool) -> None:
+    """Reproduces a cancelled client whose locks stayed held until its session expired."""
+    client = ready()
+    follow(client)
+    client.trial_welcomed()
+    steps = [client.trial_serves, lambda: client.core.close(client.now, hurried=True)]
+    for step in reversed(steps) if closes_first else steps:
+        step()
+        client.turn()
+    assert client.state_names == ["connected"]
+    client.session()
+    assert client.frames(FrameType.CLOSE_SESSION) == [(7,)] * (1 + closes_first)
