@@ -55,6 +55,8 @@ class SecureLink(ProtocolLink):
         if tls.proof is None:
             self._shake(self._buffer[:nbytes])
             return
+        if self.closed:
+            return  # who was refused may go on sending; that is not worth decrypting
         if data := tls.decrypt(self._buffer[:nbytes]):
             self._deliver(data)
         if tls.failure:

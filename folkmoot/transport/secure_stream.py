@@ -16,6 +16,7 @@ class SecureStream(ByteStream):
         self._stream = stream
         self._tls = tls
         self._received = b""
+        self._is_closing = False
 
     async def shake_hands(self) -> None:
         """Find out who is there. If that fails or is cancelled, the stream is closed."""
@@ -42,7 +43,8 @@ class SecureStream(ByteStream):
             self._check()
             if self._tls.has_ended:
                 raise anyio.EndOfStream
-            self._received = self._tls.decrypt(await self._stream.receive(max_bytes))
+            encrypted = await self._stream.receive(max_bytes)
+            self._received = b"" if self._is_closing else self._tls.decrypt(encrypted)
         data, self._received = self._received[:max_bytes], self._received[max_bytes:]
         return data
 
@@ -53,7 +55,8 @@ class SecureStream(ByteStream):
         await self._stream.send(data)
 
     async def send_eof(self) -> None:
-        """Send no more; what the other side sends still arrives."""
+        """Send no more; what the other side still sends is thrown away unread."""
+        self._is_closing = True
         await self._stream.send_eof()
 
     async def aclose(self) -> None:

@@ -17,6 +17,8 @@ HANDSHAKE_BYTES_MAX = 32 << 10
 """A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
 EMPTY_RECORDS_MAX = 8
 """Records without data in _RECORDS_PER_KEY others. They change keys, which takes time."""
+STRANGER_RECORDS_MAX, STRANGER_BYTES_MAX = 16, 12 << 10
+"""What a side without a certificate may send before it is answered: a HELLO, or an HTTP request."""
 _RECORDS_PER_KEY = 10_000
 _HEADER_BYTES = 5
 """Of a record; the last two are its length."""
@@ -44,6 +46,8 @@ class Tls:
         context = (trust.anonymous if anonymous else trust.server) if accepts else trust.client
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=accepts)
         self._handshake_bytes = self._records = self._empty_records = 0
+        self._stranger_bytes: int | None = None
+        """What a side without a certificate has sent, until it is answered."""
         self._unread = b""
         """What has come and OpenSSL has not got. It begins with a record."""
 
@@ -53,6 +57,7 @@ class Tls:
         try:
             self._ssl.do_handshake()
             self.proof = self._trust.identify(self._ssl)
+            self._stranger_bytes = None if self.proof.subject else 0
             self._unread = self._incoming.read()
         except ssl.SSLWantReadError:
             if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
@@ -70,6 +75,7 @@ class Tls:
         if len(data) > _PIECE_BYTES:
             starts = range(0, len(data), _PIECE_BYTES)
             return b"".join([self.encrypt(data[at : at + _PIECE_BYTES]) for at in starts])
+        self._stranger_bytes = None
         try:
             self._ssl.write(data)
         except ssl.SSLError as error:
@@ -88,6 +94,12 @@ class Tls:
             end = at + _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
             if end > size and end - at <= _ENCRYPTED_BYTES_MAX:
                 break  # the rest comes later; one that is too long is refused by OpenSSL
+            if self._stranger_bytes is not None:
+                self._stranger_bytes += end - at
+                is_many = self._records + len(parts) >= STRANGER_RECORDS_MAX
+                if is_many or self._stranger_bytes > STRANGER_BYTES_MAX:
+                    self.failure = "TLS: too much from a side that has proved nothing"
+                    break
             self._incoming.write(data[at:end])
             at = end
             try:

@@ -7,6 +7,7 @@ import stat
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import anyio
 import pytest
@@ -15,6 +16,7 @@ import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.keyring import _alone_with
+from folkmoot.cli.snapshot_save import SaveTarget
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.storage.keyring import Keyring
 
@@ -135,3 +137,19 @@ def test_cryptography_is_needed_only_with_keys(monkeypatch: pytest.MonkeyPatch) 
 def test_two_commands_do_not_change_a_keyring_at_once() -> None:
     with _alone_with(Path("keys")):
         assert run("keyring rotate keys") == run("keyring init new") == ExitCode.USAGE
+
+
+def test_no_work_is_done_on_the_disk_of_an_encrypted_backup(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It may be plain, and a crash would leave it there."""
+    (key,), begin, seen = Keyring.load("other").keys, SaveTarget.begin, []
+
+    def look(*args: Any) -> object:
+        seen.append([one for one in Path("usb").iterdir() if one.is_dir()])
+        return begin(*args)
+
+    Path("usb").mkdir()
+    monkeypatch.setattr(SaveTarget, "begin", look)
+    assert run(f"snapshot save usb/backup --data data --encrypt-for={key.public}") == 0
+    assert seen == [[]]

@@ -71,9 +71,9 @@ def first_line(process: subprocess.Popen[str]) -> str:
 
 def test_none_is_forgotten() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
-    below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover"}
+    below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring"}
     below |= {"check"}  # in test_monitoring.py
-    local = {"demo", "log", "certs", "keyring", "config", "completion", "version"}
+    local = {"demo", "log", "certs", "config", "completion", "version"}
     assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
 
 
@@ -142,3 +142,8 @@ def test_restore_and_recover(tmp_path: Path) -> None:
             server = f"server --data-dir {data} {address} --tls {old.directory}/certs/node-2"
             with running(url, *server.split()):
                 assert "kept" in run(url, "get m k")
+
+
+def test_keyring_status(cluster: LocalCluster, tmp_path: Path) -> None:
+    run(cluster.url, f"keyring init {tmp_path}/keys")
+    assert "plain" in run(cluster.url, f"keyring status {tmp_path}/keys", ExitCode.REFUSED)

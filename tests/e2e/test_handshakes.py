@@ -29,6 +29,7 @@ from folkmoot.cli.processes import plan
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConnectionLost
+from folkmoot.core.server import incoming_links
 from folkmoot.node import Node
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
@@ -265,3 +266,19 @@ async def test_good_files_are_taken_and_bad_ones_are_not(
         assert f"{why}; those that were read before stay in use" in caplog.text
     certificates.issue(own, "node", "1")
     assert await presented() != first
+
+
+async def test_few_may_wait_who_have_proved_nothing(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(incoming_links, "ANONYMOUS_MAX", 2)
+    host, _, port = node.client_address.rpartition(":")
+
+    def call() -> ssl.SSLSocket:
+        return caller(None).wrap_socket(socket.create_connection((host, int(port)), timeout=3))
+
+    with contextlib.ExitStack() as stack:
+        first, *_ = [stack.enter_context(await anyio.to_thread.run_sync(call)) for _ in range(3)]
+        with contextlib.suppress(ConnectionError):
+            assert await anyio.to_thread.run_sync(first.recv, 1) == b""
+        assert len(node.server.incoming.anonymous) == 2

@@ -17,7 +17,9 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
 
-CHANGES = ("nothing", "members", "mix-ups")
+CHURN_RATE = 0.9
+"""Changes of members a second: more than any seed draws."""
+CHANGES = ("nothing", "members", "churn", "mix-ups")
 """What changes about the members in a run: nothing; who they are; and disks, addresses and clusters
 are mixed up, too.
 """
@@ -212,6 +214,8 @@ class Options:
     @property
     def changes(self) -> str:
         """What changes about the members: one of CHANGES."""
+        if self.member_rate >= CHURN_RATE and not self.mix_up_rate:
+            return "churn"
         return "mix-ups" if self.mix_up_rate else "members" if self.member_rate else "nothing"
 
     def with_changes(self, changes: str) -> Options:
@@ -219,8 +223,10 @@ class Options:
         if changes == "nothing":
             return self
         rate = random.Random(f"folkmoot members {self.seed}").uniform(0.1, 0.8)
-        changed = attrs.evolve(self, member_rate=round(rate, 3))
-        if changes == "members":
+        changed = attrs.evolve(
+            self, member_rate=CHURN_RATE if changes == "churn" else round(rate, 3)
+        )
+        if changes in ("members", "churn"):
             return changed
         rate = random.Random(f"folkmoot mix-ups {self.seed}").uniform(0.1, 0.8)
         # Who greets does so on a connection.

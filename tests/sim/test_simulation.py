@@ -34,8 +34,8 @@ def test_seeds(first: int) -> None:
 def test_seeds_while_members_change(first: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(first, first + CHUNK):
-        counts.update(clean(Options.draw(seed, changes="members"), None).counts)
-    assert counts["changes of members"] > 2 * CHUNK, "quiet runs prove nothing"
+        counts.update(clean(Options.draw(seed, changes="churn"), None).counts)
+    assert counts["changes of members"] > 3 * CHUNK
 
 
 @pytest.mark.parametrize("first", range(0, 60, CHUNK))

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from folkmoot import certificates
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.tls import EMPTY_RECORDS_MAX, Tls
+from folkmoot.transport.tls import EMPTY_RECORDS_MAX, STRANGER_RECORDS_MAX, Tls
 
 
 def pair(folder: Path) -> tuple[Tls, Tls, bytes]:
@@ -54,3 +54,30 @@ def test_a_flood_of_key_updates_ends_the_connection(tmp_path: Path) -> None:
     assert (server.decrypt(b"".join(records[:EMPTY_RECORDS_MAX])), server.failure) == (b"", "")
     server.decrypt(b"".join(records[EMPTY_RECORDS_MAX:]))
     assert "records without data" in server.failure
+
+
+def test_the_first_end_of_an_authority_is_warned_of(tmp_path: Path) -> None:
+    old = certificates.make_authority(tmp_path / "old", "test", days=2)
+    certificates.make_authority(tmp_path, "test")
+    folder, _ = certificates.issue(tmp_path, "node", "1")
+    with (folder / "ca.crt").open("a") as file:
+        file.write((tmp_path / "old/ca.crt").read_text())
+    assert Credentials(folder).current().ends_at == old.ends.timestamp()
+
+
+@pytest.mark.parametrize(("count", "size"), [(STRANGER_RECORDS_MAX, 1), (2, 5000)])
+@pytest.mark.parametrize("is_known", [False, True])
+def test_who_has_proved_nothing_may_send_little(
+    tmp_path: Path, count: int, size: int, is_known: bool
+) -> None:
+    """Reproduces 290 strangers that deposed a leader with records of one byte."""
+    certificates.make_authority(tmp_path, "test")
+    folder, _ = certificates.issue(tmp_path, "node", "1")
+    client = Tls(Credentials(folder, anonymous_in="test"), accepts=False)
+    server = Tls(Credentials(folder), accepts=True, anonymous=True)
+    server.shake(client.shake(server.shake(client.shake(b""))))
+    if is_known:
+        server.encrypt(b"welcome")
+    data = server.decrypt(b"".join(client.encrypt(bytes(size)) for _ in range(2 * count)))
+    assert len(data) == (1 + is_known) * count * size
+    assert bool(server.failure) != is_known

@@ -82,8 +82,10 @@ def status(replica: Replica, now: float) -> dict[str, object]:
 
 @needs("read")
 def metrics(replica: Replica, now: float) -> dict[str, object]:
-    """The status with the counts of the whole cluster, and without any name of a resource."""
-    return status(replica, now) | {
+    """The status with the counts of the whole cluster, and without any name or path."""
+    found: dict[str, Any] = status(replica, now)
+    return found | {
+        "storage": found["storage"] | {"directory": ""},
         "broken_resources": [],
         "has_leader": replica.raft.leader is not None,
         "is_leader": replica.raft.leader == replica.node_id,

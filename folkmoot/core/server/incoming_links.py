@@ -40,6 +40,10 @@ log = logging.getLogger("folkmoot.server")
 
 STRANGERS_MAX = 32
 """Connections to the members' address that have not said who they are; the oldest gives way."""
+ANONYMOUS_MAX = 64
+"""The same for clients without a certificate. Hundreds that waited, and then sent all they may at
+one moment, would hold the loop up for longer than an election timeout.
+"""
 LOOKS_MAX = 64
 """So many connections are looked at for one that may give way."""
 UNFINISHED_BYTES_MAX = 256 << 20
@@ -68,6 +72,8 @@ class _ClientLink:
         return self.connection.greeted
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        if not self.connection.greeted:
+            self.owner.anonymous.pop(self, None)
         self.owner.replica.clients.backlog.add(self.connection, frames)
         self.owner.wake()
 
@@ -77,6 +83,7 @@ class _ClientLink:
 
     def on_closed(self, link: Link, reason: str) -> None:
         self.owner.client_links.pop(self, None)
+        self.owner.anonymous.pop(self, None)
         clients = self.owner.replica.clients
         if self.connection.greeted:
             clients.backlog.end(self.connection)
@@ -142,6 +149,8 @@ class IncomingLinks:
         self.on_member = on_member
         self.client_links: OrderedDict[_ClientLink, None] = OrderedDict()
         self.strangers: OrderedDict[_MemberLink, None] = OrderedDict()
+        self.anonymous: OrderedDict[_ClientLink, None] = OrderedDict()
+        """Clients without a certificate that have sent no frame yet."""
         self.members: set[_MemberLink] = set()
         self.inbox: list[tuple[_MemberLink, list[Frame]]] = []
         self.is_closing = False
@@ -176,6 +185,11 @@ class IncomingLinks:
             self.replica.add_connection(connection)
             self.client_links[client] = None
             self._newcomers.append(client)
+            if connection.needs_token:
+                self.anonymous[client] = None
+        if len(self.anonymous) > ANONYMOUS_MAX:
+            oldest, _ = self.anonymous.popitem(last=False)
+            oldest.link.abort("it said nothing, and others came")
         return client
 
     def accept_member(self, link: Link) -> Receiver:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from folkmoot.core.audit import Audited
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
 from folkmoot.core.replica.status import ADMIN_OPERATIONS, metrics
 from folkmoot.core.state.policy import ACTIONS
@@ -197,3 +198,23 @@ def test_each_denial_is_counted_once_by_the_server_that_was_asked() -> None:
     Caller(world, "client/root").ask(FrameType.ADMIN, 1, "drain", [False])  # audited, not denied
     world.members.settle()
     assert [metrics(one.replica, 0)["access_denied"] for one in world.members.up] == [4, 0, 0]
+
+
+def test_a_stolen_secret_and_a_refused_token_are_in_the_trail() -> None:
+    world, trail = cluster(), list[Audited]()
+    world.members[1].replica.gatekeeper.record = trail.append
+    Caller(world, ANN).open()
+    Caller(world, "client/eve").open()
+    Caller(world, token="old")
+    secret, token = trail
+    assert (secret.event, secret.identity) == ("denied", "client/eve")
+    assert token.details["token"] == hash_secret(b"old")[:6].hex()
+
+
+def test_metrics_need_their_own_right_and_no_client_learns_a_path() -> None:
+    world = cluster()
+    ann = Caller(world, ANN)
+    assert ann.ask(FrameType.ADMIN, 1, "metrics", ["mine"])[1] == DENIED
+    world.members.do([0, "set_rules", [ANN, "folkmoot/metrics", ["read"], True]])
+    for question in "status", "metrics":
+        assert ann.ask(FrameType.ADMIN, 1, question, [])[2]["storage"]["directory"] == ""
