@@ -22,7 +22,7 @@ SITE := $(VENV)/.site
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test verify fix bench sim fuzz docs notes clean
+.PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' Makefile
@@ -48,6 +48,10 @@ bench: $(STAMP) ## measure, beside the peers that are installed; then as the sta
 	$(BIN)/python -m benchmarks $(ARGS)
 	$(BIN)/python -m benchmarks.sizes $(if $(SIZES),--sizes $(SIZES))
 	$(BIN)/python -m benchmarks.compaction $(COMPACTION)
+	$(BIN)/python -m benchmarks.capacity
+
+soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
+	$(BIN)/python -m benchmarks.soak $(ARGS)
 
 sim: $(STAMP) ## simulate a cluster: SEED=n replays one run, SEEDS=m runs many, WITH=mix-ups changes more
 	$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \

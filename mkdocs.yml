@@ -104,7 +104,9 @@ nav:
       - primitives/rate_limiter.md
   - Operate:
       - operations.md
+      - page.md
       - monitoring.md
+      - capacity.md
       - Threat model: threat-model.md
       - members.md
   - Moving here:

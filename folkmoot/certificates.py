@@ -14,8 +14,11 @@ so that one from cert-manager is as good:
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 from pathlib import Path
 
 import attrs
@@ -79,8 +82,15 @@ def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) ->
     return _holder(made)
 
 
-def issue(authority: Path, role: Role, name: str, days: int = DAYS) -> tuple[Path, Holder]:
-    """Make the files of a server or client, in a folder of its own beside the authority's."""
+def issue(
+    authority: Path, role: Role, name: str, days: int = DAYS, hosts: Sequence[str] = ()
+) -> tuple[Path, Holder]:
+    """Make the files of a server or client, in a folder of its own beside the authority's.
+
+    `hosts` are the names and addresses by which browsers reach a server.
+    """
+    if hosts and role != "node":
+        raise UsageError("only a server has host names: leave out --host")
     check_name(name, role)
     signer = _read_authority(authority)
     cluster = _holder(signer.certificate).cluster
@@ -89,12 +99,12 @@ def issue(authority: Path, role: Role, name: str, days: int = DAYS) -> tuple[Pat
         raise UsageError(f"the authority in {authority} ends within a day: make a new one")
     key = ec.generate_private_key(ec.SECP256R1())
     uri = f"folkmoot://{cluster}/{role}/{name}"
-    hosts = [x509.DNSName(SERVER_NAME)] if role == "node" else []
+    names = [_host(one) for one in (SERVER_NAME, *hosts)] if role == "node" else []
     extensions = [
         x509.BasicConstraints(ca=False, path_length=None),
         _usage("digital_signature"),
         x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]),
-        x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri), *hosts]),
+        x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri), *names]),
     ]
     lasts = min(timedelta(days=days), left)
     made = _certify(_name(cluster, name), key, extensions, lasts, signer)
@@ -118,6 +128,14 @@ def show(path: Path) -> Holder:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from None
     except (ValueError, x509.ExtensionNotFound):
         raise UsageError(f"{path} is no certificate of a cluster") from None
+
+
+def _host(text: str) -> x509.GeneralName:
+    with suppress(ValueError):
+        return x509.IPAddress(ip_address(text))
+    if not re.fullmatch(r"[\w-]+(\.[\w-]+)*", text, re.ASCII):
+        raise UsageError(f"{text!r} is no host: write a name or an IP address, without a port")
+    return x509.DNSName(text)
 
 
 def _holder(certificate: x509.Certificate) -> Holder:

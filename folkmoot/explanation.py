@@ -55,7 +55,7 @@ class LostSession:
     ended_at: float
     why: str
     """ "closed", "expired", "unread" (it did not take its events), "offered" (and nobody took
-    over), "rights revoked", or "restored" (a backup was).
+    over), "rights revoked", "ended by an operator", or "restored" (a backup was).
     """
     reports: tuple[Report, ...]
 
@@ -79,6 +79,8 @@ class LostSession:
             return "it did not take what the servers had to tell it, so they ended its session"
         if self.why == "rights revoked":
             return "an administrator took away a right that it was using, which ended its session"
+        if self.why == "ended by an operator":
+            return "an operator ended its session"
         if self.why == "offered":
             within = f"within {self.timeout:g} s"
             return f"it had offered it to the next process, and none took it over {within}"

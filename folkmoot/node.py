@@ -114,6 +114,7 @@ class Node:
                 self.admin_url = await self._tasks.start(self._run_admin, credentials)
             await self._tasks.start(self._run)
             self._shelter.shield = self._is_started = True
+            self.server.replica.admin_url = self.admin_url
             if credentials is not None:
                 self.server.replica.certificate_ends_at = lambda: credentials.current().ends_at
         except BaseException as error:
@@ -234,7 +235,7 @@ async def check_plain_text(config: NodeConfig, *, has_ports: bool = True) -> Non
     if exposed:
         risk = f"whoever reaches {exposed} may read and change everything"
     elif config.admin.listen and not await is_loopback(config.admin.listen):
-        risk = f"whoever reaches {config.admin.listen} may read status and metrics"
+        risk = f"whoever reaches {config.admin.listen} may see who holds what"
     else:
         return
     risk = f"there are no certificates: {risk}"

@@ -37,6 +37,7 @@ ROOMS = {
     "folkmoot.core.server": (
         "core transport core.raft core.state core.snapshot core.replica core.storage"
     ),
+    "folkmoot.views": "",
     "folkmoot.primitives": "core transport core.session core.client core.state",
 }
 """Which rooms each may import from, beside itself and the words."""

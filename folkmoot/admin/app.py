@@ -2,14 +2,30 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import json
+import re
+from collections.abc import Awaitable, Callable
+from functools import cache, partial
 from http import HTTPStatus
+from importlib.resources import files
 from typing import TYPE_CHECKING
 
 from folkmoot.admin import metrics
+from folkmoot.admin.actions import ACTIONS
 from folkmoot.admin.http import IDENTITY, Message, Receive, Response, Send
-from folkmoot.admin.questions import Caller, ask, confirm
-from folkmoot.core.errors import FolkmootError, Overloaded, PermissionDenied, Unavailable
+from folkmoot.admin.page_data import VIEWS, Members, Parameters
+from folkmoot.admin.questions import Caller, Conversation
+from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.errors import (
+    CommandError,
+    FolkmootError,
+    Overloaded,
+    PermissionDenied,
+    Unavailable,
+    UsageError,
+)
 from folkmoot.core.state.policy import LOCAL
 from folkmoot.transport.address import format_address, origin_of
 
@@ -19,11 +35,23 @@ if TYPE_CHECKING:
 
 REQUESTS_MAX = 32
 """That wait for the server at one time."""
+PAGE_TIMEOUT_S = 2.0
+"""For each question of the page: longer than an election takes."""
 _TOKEN_MAX = 256
+_STATUSES = {
+    PermissionDenied: HTTPStatus.FORBIDDEN,
+    UsageError: HTTPStatus.BAD_REQUEST,
+    CommandError: HTTPStatus.CONFLICT,
+    FolkmootError: HTTPStatus.SERVICE_UNAVAILABLE,
+}
+_NO_ACTIONS = "this server has no certificates, so its page only shows: see admin.anonymous_actions"
+
+Handler = Callable[[Message], Awaitable[Response]]
+Work = Callable[[Conversation, Parameters], Awaitable[object]]
 
 
 class AdminApp:
-    """Metrics, health and status of a node. It must run in the event loop of that node.
+    """The page, metrics, health and status of a node. It must run in that node's event loop.
 
     `app.mount("/folkmoot", AdminApp(node))` puts it into FastAPI or Starlette.
     """
@@ -31,12 +59,16 @@ class AdminApp:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._requests = 0
-        self._paths = {
+        self._members = Members()
+        self._paths: dict[str, Handler] = {
             "/": self._index,
             "/health/live": self._live,
             "/health/ready": self._ready,
             "/metrics": self._metrics,
             "/status.json": self._status,
+            "/page/cluster": partial(self._view, self._cluster),
+            **{f"/page/{one.__name__}": partial(self._view, one) for one in VIEWS},
+            **{f"/do/{one.__name__}": partial(self._act, one) for one in ACTIONS},
         }
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
@@ -46,23 +78,24 @@ class AdminApp:
             await response.send(send)
 
     async def _respond(self, scope: Message) -> Response:
-        handler = self._paths.get(scope["path"].removeprefix(scope.get("root_path", "")) or "/")
+        path = scope["path"].removeprefix(scope.get("root_path", "")) or "/"
+        handler = self._paths.get(path)
         if handler is None:
-            return Response(f"no such path: try {', '.join(self._paths)}", HTTPStatus.NOT_FOUND)
-        if scope["method"] not in ("GET", "HEAD"):
-            return Response("use GET", HTTPStatus.METHOD_NOT_ALLOWED)
+            return Response("no such path: try /, /metrics or /health/ready", HTTPStatus.NOT_FOUND)
+        methods = ("POST",) if path.startswith("/do/") else ("GET", "HEAD")
+        if scope["method"] not in methods:
+            return Response(f"use {methods[0]}", HTTPStatus.METHOD_NOT_ALLOWED)
         self._requests += 1
         try:
             return await handler(scope)
-        except PermissionDenied as error:
-            return Response(str(error), HTTPStatus.FORBIDDEN)
         except FolkmootError as error:
-            return Response(str(error), HTTPStatus.SERVICE_UNAVAILABLE)
+            status = next(code for kind, code in _STATUSES.items() if isinstance(error, kind))
+            return Response(str(error), status)
         finally:
             self._requests -= 1
 
     async def _index(self, scope: Message) -> Response:
-        return Response("\n".join(["A Folkmoot server.", *list(self._paths)[1:]]))
+        return _page()
 
     async def _live(self, scope: Message) -> Response:
         if self._node.failed is not None:
@@ -73,16 +106,41 @@ class AdminApp:
         server = self._server()
         if server.replica.is_drained:
             raise Unavailable("this server is drained")
-        await confirm(server)
+        with Conversation(server, Caller(LOCAL)) as talk:
+            await talk.read(DIRECTORY, "count", consistency="linearizable")
         return Response("ready")
 
     async def _metrics(self, scope: Message) -> Response:
-        found = await ask(self._server(), self._caller(scope), "metrics")
+        with Conversation(self._server(), self._caller(scope)) as talk:
+            found = await talk.ask("metrics")
         return Response(metrics.render(found), content_type=metrics.CONTENT_TYPE)
 
     async def _status(self, scope: Message) -> Response:
-        found = await ask(self._server(), self._caller(scope), "status")
+        return await self._view(lambda talk, given: talk.ask("status"), scope)
+
+    async def _view(self, work: Work, scope: Message) -> Response:
+        with Conversation(self._server(), self._caller(scope), PAGE_TIMEOUT_S) as talk:
+            found = await work(talk, Parameters(scope["query_string"]))
         return Response(json.dumps(found), content_type="application/json")
+
+    async def _cluster(self, talk: Conversation, given: Parameters) -> object:
+        return await self._members.look(talk) | {"no_actions": self._why_no_actions}
+
+    async def _act(self, work: Work, scope: Message) -> Response:
+        # A browser shows its certificate for any site's request. But no other site can add a
+        # header, unless the application around this one allows that to all.
+        headers = dict(scope["headers"])
+        is_foreign = headers.get(b"sec-fetch-site", b"same-origin") != b"same-origin"
+        if is_foreign or b"x-folkmoot-action" not in headers:
+            raise PermissionDenied("actions are taken only from this server's own page")
+        if self._why_no_actions:
+            raise PermissionDenied(self._why_no_actions)
+        return await self._view(work, scope)
+
+    @property
+    def _why_no_actions(self) -> str:
+        node = self._node
+        return "" if node.transport.identity or node.config.admin.anonymous_actions else _NO_ACTIONS
 
     def _server(self) -> Server:
         if not self._node.is_serving:
@@ -100,3 +158,14 @@ class AdminApp:
         said = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
         scheme, _, token = said.partition(" ")
         return Caller("", origin, token.strip() if scheme.lower() == "bearer" else "")
+
+
+@cache
+def _page() -> Response:
+    """Return the page, which may run its own script and style and nothing else."""
+    text = files("folkmoot.admin").joinpath("page.html").read_text(encoding="utf-8")
+    allowed = "connect-src 'self'; img-src data:"
+    for tag, content in re.findall(r"<(script|style)>(.*?)</\1>", text, re.DOTALL):
+        digest = base64.b64encode(hashlib.sha256(content.encode()).digest()).decode()
+        allowed += f"; {tag}-src 'sha256-{digest}'"
+    return Response(text, content_type="text/html; charset=utf-8", allowed=allowed)

@@ -51,6 +51,7 @@ _UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
 """h11 takes seconds to refuse a header of many blanks and a control character."""
 _PAUSE_S = 0.005
 """Between two pieces of requests, however many come at one moment."""
+_FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
 _GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttributeLookupError
 
 
@@ -61,6 +62,8 @@ class Response:
     text: str
     status: int = HTTPStatus.OK
     content_type: str = "text/plain; charset=utf-8"
+    allowed: str = ""
+    """What a browser may do beyond showing it: directives of a Content-Security-Policy."""
 
     async def send(self, send: Send) -> None:
         """Give it to an ASGI server."""
@@ -68,7 +71,8 @@ class Response:
         headers = [
             (b"content-type", self.content_type.encode()),
             (b"content-length", b"%d" % len(body)),
-            (b"allow", b"GET, HEAD"),
+            (b"content-security-policy", (_FORBIDDEN + self.allowed).strip().encode()),
+            (b"referrer-policy", b"no-referrer"),
             (b"cache-control", b"no-store"),
             (b"x-content-type-options", b"nosniff"),
         ]
@@ -149,7 +153,8 @@ class HttpServer:
                 exchange.send
             )
             return
-        if self._is_for_this_machine and self._is_by_foreign_name(scope):
+        is_open_action = self._credentials is None and scope["method"] == "POST"
+        if (self._is_for_this_machine or is_open_action) and self._is_by_foreign_name(scope):
             text = "without TLS this port answers to its address only: use that, or localhost"
             await Response(text, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
         else:

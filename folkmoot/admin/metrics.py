@@ -6,7 +6,7 @@ a resource or a client, so their number does not grow with use.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from functools import reduce
 from itertools import accumulate
 from operator import getitem
@@ -17,10 +17,11 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.registry import Collector
 
 from folkmoot.core.replica.routing import TURN_BOUNDS_MS
+from folkmoot.core.replica.timings import BOUNDS_S
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _BOUNDS_STEP = 3
-"""Each third of the server's classes of turns is a bucket: about twice the one before."""
+"""Each third of the server's classes is a bucket: about twice the one before."""
 
 
 class Plain(NamedTuple):
@@ -67,6 +68,11 @@ PLAIN = (
         "commands_waiting_bytes", "loop.commands_waiting_bytes", "Commands that have no answer yet."
     ),
     Plain("late_turns_total", "late_turns", "Turns of the loop that began over 150 ms too late."),
+    Plain(
+        "slow_operations_total",
+        "slow_operations",
+        "Frames of writes or reads that took over slow_operation_s.",
+    ),
     Plain("log_bytes", "storage.size_bytes", "The size of the log."),
     Plain("log_written_bytes_total", "storage.counters.bytes_written", "Written to the log."),
     Plain("log_syncs_total", "storage.counters.log_syncs", "Calls of fsync for the log."),
@@ -106,7 +112,20 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         yield kind(f"folkmoot_{name}", meaning, value)
     yield from _of_members(found)
-    yield _turns(found["loop"])
+    yield _histogram(
+        "folkmoot_turn_duration_seconds",
+        "Turns of the server's loop. Everything else waits during one.",
+        [bound_ms / 1000 for bound_ms in TURN_BOUNDS_MS],
+        found["loop"]["turns_by_ms"],
+        found["loop"]["busy_s"],
+    )
+    yield _histogram(
+        "folkmoot_write_duration_seconds",
+        "Writes of this server's clients, from their arrival until they are applied here.",
+        BOUNDS_S,
+        found["writes_by_time"],
+        found["writes_s"],
+    )
 
 
 def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
@@ -121,12 +140,12 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
     yield from (silence, lag)
 
 
-def _turns(loop: Mapping[str, Any]) -> Metric:
-    *below, count = accumulate(loop["turns_by_ms"])
-    bounds = [f"{bound_ms / 1000:g}" for bound_ms in TURN_BOUNDS_MS]
-    buckets = [*list(zip(bounds, below, strict=True))[::_BOUNDS_STEP], ("+Inf", count)]
-    text = "Turns of the server's loop. Everything else waits during one."
-    return HistogramMetricFamily("folkmoot_turn_duration_seconds", text, buckets, loop["busy_s"])
+def _histogram(
+    name: str, meaning: str, bounds_s: Sequence[float], counts: Sequence[int], sum_s: float
+) -> Metric:
+    *below, count = accumulate(counts)
+    buckets = [(f"{bound:g}", n) for bound, n in zip(bounds_s, below, strict=True)]
+    return HistogramMetricFamily(name, meaning, [*buckets[::_BOUNDS_STEP], ("+Inf", count)], sum_s)
 
 
 class _Scrape(Collector):

@@ -6,22 +6,40 @@ newest rules after a start are those of the clients' port, and exist only once.
 
 from __future__ import annotations
 
-from typing import Any
+from contextlib import suppress
+from secrets import token_bytes
+from typing import Any, Self
 
 import anyio
 import attrs
 
-from folkmoot.core.client_frames import DIRECTORY, FrameType, decode, encode, hello_frame
-from folkmoot.core.errors import Unavailable, from_wire
+from folkmoot.core.client_frames import (
+    DIRECTORY,
+    SECRET_BYTES,
+    FrameType,
+    decode,
+    encode,
+    encode_commands,
+    hello_frame,
+)
+from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.server.server import Server
-from folkmoot.core.state.policy import LOCAL
-from folkmoot.transport.frame import FrameReader
+from folkmoot.transport.frame import FrameReader, encode_frame
 
 TIMEOUT_S = 0.8
 """Kubernetes gives a probe one second, and should be told the reason."""
-_FRAME_BYTES_MAX = 16 << 20
-_ANSWERS = FrameType.ADMIN_RESULT, FrameType.READ_RESULTS, FrameType.REFUSED
+_FRAME_BYTES_MAX = 1 << 32
+"""Whatever the server sends: to raise in `_Link.send` would stop it."""
+_SESSION_MS = 10_000
+_REFUSALS = FrameType.REFUSED, FrameType.REFUSED_COMMANDS
+_ANSWERS = (
+    FrameType.ADMIN_RESULT,
+    FrameType.READ_RESULTS,
+    FrameType.SESSION,
+    FrameType.RESULTS,
+    *_REFUSALS,
+)
 
 
 @attrs.frozen
@@ -34,46 +52,75 @@ class Caller:
     """What has to prove its identity; None: nothing has to."""
 
 
-async def ask(server: Server, caller: Caller, operation: str) -> Any:
-    """Return the answer to an operator's question. Raises what the server answers with."""
-    _, code, result = await _exchange(server, caller, encode(FrameType.ADMIN, 1, operation, []))
-    if code is not None:
-        raise from_wire(code, str(result))
-    return result
+class Conversation:
+    """One caller's connection. Each method raises what the server answers with, or Unavailable."""
+
+    def __init__(self, server: Server, caller: Caller, timeout_s: float = TIMEOUT_S) -> None:
+        self.server, self._timeout_s, self._link = server, timeout_s, _Link()
+        self._clients = clients = server.replica.clients
+        self._connection = ClientConnection(
+            self._link, clients.answers.unflushed, caller.origin, caller.identity
+        )
+        self._connection.needs_token = caller.token is not None
+        self._hello = hello_frame(b"", "admin port", caller.token or "")
+
+    def __enter__(self) -> Self:
+        self.server.replica.add_connection(self._connection)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._clients.closed(self._connection)
+
+    async def ask(self, operation: str, *arguments: object) -> Any:
+        """Return the answer to an operator's question."""
+        _, code, result = await self._exchange(encode(FrameType.ADMIN, 1, operation, [*arguments]))
+        if code is not None:
+            raise from_wire(code, str(result))
+        return result
+
+    async def read(
+        self, resource: int, name: str, *arguments: object, consistency: str = "sequential"
+    ) -> Any:
+        """Return the answer to a query. By default that needs no leader, and may be old."""
+        frame = encode(FrameType.READ, 1, consistency, 0, 0, [[resource, name, [*arguments]]])
+        return _value(await self._exchange(frame))
+
+    async def command(self, resource: int, name: str, *arguments: object) -> Any:
+        """Do a command, in a session of its own. Raises OutcomeUnknown if no answer comes."""
+        await self.read(DIRECTORY, "count", consistency="linearizable")  # now it has an identity
+        who = f"{self._connection.identity or 'an operator'} (on the page)"
+        opening = encode(FrameType.OPEN_SESSION, token_bytes(SECRET_BYTES), _SESSION_MS, who)
+        session, *_ = await self._exchange(opening)
+        body = encode_commands(session, 1, 0, 0, [[resource, name, [*arguments]]])
+        try:
+            answer = await self._exchange(encode_frame(FrameType.COMMANDS, body))
+        except Unavailable as error:
+            raise OutcomeUnknown(f"{error}: look whether it was done") from None
+        with suppress(FolkmootError):  # else it expires
+            await self._exchange(encode(FrameType.CLOSE_SESSION, session), FrameType.SESSION_ENDED)
+        return _value(answer)
+
+    async def _exchange(self, frame: bytes, *wanted: int) -> list[Any]:
+        link, frames, self._hello = self._link, self._hello + frame, b""
+        link.answer, link.ended, link.wanted = None, anyio.Event(), (*_ANSWERS, *wanted)
+        if self._connection in self._clients.connections:
+            self._clients.backlog.add(self._connection, FrameReader(_FRAME_BYTES_MAX).feed(frames))
+            self.server.wakeup.set()
+            with anyio.move_on_after(self._timeout_s):
+                await link.ended.wait()
+        return link.fields()
 
 
-async def confirm(server: Server) -> None:
-    """Raise FolkmootError unless a linearizable read succeeds here."""
-    read = encode(FrameType.READ, 1, "linearizable", 0, 0, [[DIRECTORY, "count", []]])
-    *_, errors = await _exchange(server, Caller(LOCAL), read)
+def _value(results: list[Any]) -> Any:
+    *_, values, errors = results
     if errors:
         _, code, text, *_ = errors[0]
         raise from_wire(code, text)
-
-
-async def _exchange(server: Server, caller: Caller, question: bytes) -> list[Any]:
-    clients, link = server.replica.clients, _Link()
-    connection = ClientConnection(link, clients.answers.unflushed, caller.origin, caller.identity)
-    connection.needs_token = caller.token is not None
-    frames = hello_frame(b"", "admin port", caller.token or "") + question
-    server.replica.add_connection(connection)
-    try:
-        clients.backlog.add(connection, FrameReader(_FRAME_BYTES_MAX).feed(frames))
-        server.wakeup.set()
-        with anyio.move_on_after(TIMEOUT_S):
-            await link.ended.wait()
-    finally:
-        clients.closed(connection)
-    if link.answer is None:
-        raise Unavailable("this server has no leader, or has not caught up with it")
-    fields = decode(*link.answer)
-    if link.answer[0] == FrameType.REFUSED:
-        raise from_wire(*fields)
-    return fields
+    return values[0]
 
 
 class _Link:
-    """A `ClientLink` that keeps the first answer."""
+    """A `ClientLink` that keeps the first answer to each question."""
 
     frame_bytes_max = _FRAME_BYTES_MAX
     is_full = False
@@ -82,11 +129,20 @@ class _Link:
     def __init__(self) -> None:
         self.answer: tuple[int, bytes] | None = None
         self.ended = anyio.Event()
+        self.wanted: tuple[int, ...] = ()
         self._reader = FrameReader(_FRAME_BYTES_MAX)
+
+    def fields(self) -> list[Any]:
+        if self.answer is None:
+            raise Unavailable("this server has no leader, or has not caught up with it")
+        fields = decode(*self.answer)
+        if self.answer[0] in _REFUSALS:
+            raise from_wire(*fields[-2:])
+        return fields
 
     def send(self, data: bytes) -> None:
         for frame_type, _, body in self._reader.feed(data):
-            if frame_type in _ANSWERS and self.answer is None:
+            if frame_type in self.wanted and self.answer is None:
                 self.answer = frame_type, body
                 self.ended.set()
 

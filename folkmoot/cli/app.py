@@ -29,6 +29,8 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Look": {
         "status": ("folkmoot.cli.status:status", "Show members, leader, lag and load."),
         "check": ("folkmoot.cli.check:check", "Say whether all is well, for monitoring."),
+        "doctor": ("folkmoot.cli.doctor:doctor", "Examine a machine or cluster; say what to do."),
+        "debug": ("folkmoot.cli.doctor:debug", "Gather what a maintainer needs into a file."),
         "ls": ("folkmoot.cli.resources:ls", "List resources."),
         "inspect": ("folkmoot.cli.resources:inspect", "Show all about one resource."),
         "explain": ("folkmoot.cli.resources:explain", "Say who had a lock, and why he lost it."),

@@ -56,14 +56,19 @@ def init(options: Options, cluster: str, days: int, directory: Path) -> None:
 @click.argument("role", type=click.Choice(["node", "client"]))
 @click.argument("name", type=NAME)
 @click.option("--days", type=Whole(1, 3650), default=365, help="So long it lasts.  [default 365]")
+@click.option(
+    "--host", "hosts", multiple=True, help="A name or address by which browsers reach a server."
+)
 @_directory
 @click.pass_obj
-def issue(options: Options, role: Any, name: str, days: int, directory: Path) -> None:
+def issue(
+    options: Options, role: Any, name: str, days: int, hosts: tuple[str, ...], directory: Path
+) -> None:
     """Make what the server or client NAME needs, in a folder of its own: DIR/ROLE-NAME.
 
     Issued again under the same name it is renewed; what runs reads the new files by itself.
     """
-    folder, found = _certificates().issue(directory, role, name, days)
+    folder, found = _certificates().issue(directory, role, name, days, hosts)
     options.out.show(
         _row(found, folder),
         f"{folder}: {found.subject} of {found.cluster!r}, until {_day(found)}",

@@ -76,9 +76,11 @@ async def play(scene: Scene, cluster: LocalCluster, pace: float) -> None:
     from folkmoot.cli.demo_work import Crew, all_workloads
 
     scene.say("starting 3 servers, each a process of its own")
+    cluster.add_pages()
     cluster.start()
     leader = await cluster.wait_ready(READY_TIMEOUT_S)
     scene.say(f"ready: node {leader} leads", "green")
+    scene.say(f"look at it in a browser: {cluster.page(leader % 3 + 1)}")
     workloads = all_workloads()
     scene.tallies = {workload.tally.title: workload.tally for workload in workloads}
     async with contextlib.AsyncExitStack() as stack:

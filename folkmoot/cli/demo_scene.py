@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.cli.members import ClusterView
+from folkmoot.views.members import ClusterView
 
 
 @attrs.define

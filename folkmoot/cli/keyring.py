@@ -16,7 +16,7 @@ from folkmoot.cli.options import CliGroup, Options
 from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
-    from folkmoot.cli.members import ClusterView
+    from folkmoot.views.members import ClusterView
 
 POLL_S = 0.25
 USE_COLUMNS = {"node_id": "member", "key": "key", "current": "current", "size_bytes": "bytes"}

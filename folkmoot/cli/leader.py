@@ -11,7 +11,7 @@ from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import CliGroup, Options
 
 if TYPE_CHECKING:
-    from folkmoot.cli.members import ClusterView, MemberView
+    from folkmoot.views.members import ClusterView, MemberView
 
 POLL_INTERVAL_S = 0.05
 

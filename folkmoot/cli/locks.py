@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import attrs
 import click
@@ -11,44 +11,17 @@ import click
 from folkmoot.cli.argument_types import NAME
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import CliCommand, Options
-from folkmoot.cli.output import duration
 from folkmoot.core.printable import printable
+from folkmoot.views.holders import KINDS, Lock, lock_of
+from folkmoot.views.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster, ResourceInfo
 
-KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election"})
 DEPTH_MAX = 100
 """So many locks are drawn below one another; what is deeper begins anew at the margin."""
 AT_ONCE = 100
 """So many are asked for at a time."""
-
-
-@attrs.frozen
-class Party:
-    """Who holds something, or waits for it."""
-
-    client: str
-    session: int
-    seconds: float
-    """For so long."""
-    token: int = 0
-
-    def __str__(self) -> str:
-        """Name the client."""
-        return f"{self.client or 'a client'} (session {self.session})"
-
-
-@attrs.frozen
-class Lock:
-    """A lock, or what is like one."""
-
-    name: str
-    type: str
-    holders: list[Party]
-    waiting: int
-    waiters: list[Party]
-    """The first of them."""
 
 
 @attrs.frozen
@@ -185,7 +158,7 @@ async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[
             answer, _ = await resource.query("describe", timeout=timeout_s)
         except ResourceDeleted:
             return  # meanwhile
-        lock = _lock(info, answer)
+        lock = lock_of(info.name, info.type_name, answer)
         if lock.holders or lock.waiting:
             found[info.name] = lock
 
@@ -194,31 +167,6 @@ async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[
             for info in wanted[start : start + AT_ONCE]:
                 group.start_soon(ask, info)
     return [found[name] for name in sorted(found)]
-
-
-def _lock(info: ResourceInfo, answer: dict[str, Any]) -> Lock:
-    """Read what a machine says of itself. Times are log time in ms."""
-    now = answer["time"]
-
-    def party(client: str, session: int, since: int, token: int = 0) -> Party:
-        return Party(client, session, max(0, now - since) / 1000, token)
-
-    if info.type_name == "election":
-        leader = answer["leader"]
-        reigns = [] if leader is None else [leader]
-        holders = [
-            party(client, session, since, token) for token, _, since, session, client, _ in reigns
-        ]
-        waiters = [
-            party(client, session, since)
-            for _, _, _, since, session, client in answer["candidates"]
-        ]
-    else:
-        holders, waiters = [
-            [party(client, session, since, token) for token, session, client, since, *_ in some]
-            for some in (answer["holders"], answer["waiters"])
-        ]
-    return Lock(info.name, info.type_name, holders, answer["waiting"], waiters)
 
 
 async def gather_tasks(cluster: Cluster, timeout_s: float) -> list[Task]:

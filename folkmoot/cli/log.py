@@ -19,7 +19,7 @@ from folkmoot.cli.argument_types import Whole, moment
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliGroup, Options
-from folkmoot.cli.output import size
+from folkmoot.views.units import size
 
 if TYPE_CHECKING:
     from folkmoot.cli.log_check import Heard

@@ -26,7 +26,7 @@ from folkmoot.core.errors import (
 )
 
 if TYPE_CHECKING:
-    from folkmoot.cli.members import ClusterView
+    from folkmoot.views.members import ClusterView
 
 POLL_S = 0.2
 ASK_AGAIN_S = 0.02

@@ -31,6 +31,8 @@ class Options:
         """Seconds to wait for the cluster to be reached, and for an answer."""
         self.config: str | None = None
         self.debug = False
+        self.tls_directory: str | None = None
+        """The certificate of a command's own --tls, with which it asks the cluster."""
         self.past: Cluster | None = None
         """What is asked in the place of a cluster (`folkmoot log replay`)."""
         self._output: Output | None = None
@@ -93,7 +95,8 @@ class Options:
                     path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)
                     document[name] = config_sources.Given(path, kept.origin)
         environment = config_sources.from_environment(os.environ)
-        return config_sources.build(document, environment, flags or {})
+        tls = config_sources.from_flags({"tls.directory": self.tls_directory or None})
+        return config_sources.build(document, environment | tls, flags or {})
 
 
 def _keep(context: click.Context, parameter: click.Parameter, value: object) -> None:

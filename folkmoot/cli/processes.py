@@ -33,6 +33,7 @@ from folkmoot.cli.exits import ServerDied
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
 from folkmoot.core.types import NodeId
+from folkmoot.transport.address import parse_address
 from folkmoot.url import SCHEME, SECURE_SCHEME
 
 TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
@@ -42,6 +43,7 @@ CERTIFICATES, CLIENT = "certs", "me"
 """Where they are, and the name of the client that has one."""
 PEER_PORT_OFFSET = 10
 """Members reach one another this many ports above the port for clients."""
+ADMIN_PORT_OFFSET = 20
 STOP_TIMEOUT_S = 10.0
 """A server that has not stopped by then is killed."""
 _PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
@@ -56,6 +58,7 @@ class LocalServer:
     machines: Sequence[str] = ()
     """Its --machine options."""
     process: subprocess.Popen[bytes] | None = None
+    admin_address: str = ""
     _read_bytes: int = 0
 
     @property
@@ -72,7 +75,9 @@ class LocalServer:
     def arguments(self) -> list[str]:
         """What starts it, behind `folkmoot`."""
         machines = [f"--machine={machine}" for machine in self.machines]
-        return ["server", "--config", str(self.config_path), *machines]
+        page = [f"--set=admin.listen={self.admin_address}", "--set=admin.anonymous_actions=true"]
+        more = [*machines, *(page if self.admin_address else ())]
+        return ["server", "--config", str(self.config_path), *more]
 
     @property
     def log_path(self) -> Path:
@@ -174,6 +179,21 @@ class LocalCluster:
     def addresses(self) -> list[str]:
         """Where clients reach the servers."""
         return [server.member.client_address for server in self.servers]
+
+    def add_pages(self) -> None:
+        """Give each server an admin port from its next start on: the usual one, if that is free."""
+        members = [server.member for server in self.servers]
+        taken = {one.client_address for one in members} | {one.peer_address for one in members}
+        for server in self.servers:
+            port = int(server.member.client_address.rpartition(":")[2]) + ADMIN_PORT_OFFSET
+            while (address := f"{HOST}:{port}") in taken or port > 65_535 or why_taken(address):
+                (port,) = free_ports(1)
+            server.admin_address = address
+            taken.add(address)
+
+    def page(self, node_id: int) -> str:
+        """Where a server's page is, after `add_pages`."""
+        return f"http{'s' if self.certificate else ''}://{self.server(node_id).admin_address}"
 
     def server(self, node_id: int) -> LocalServer:
         """The server with that id."""
@@ -343,16 +363,22 @@ def check_ports(members: Sequence[Member], advice: str) -> None:
     """Raise ConfigError naming the first port that another program listens on, and what to do."""
     for member in members:
         for address in (member.client_address, member.peer_address):
-            host, _, port = address.rpartition(":")
-            with socket.socket() as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                try:
-                    probe.bind((host, int(port)))
-                except OSError as error:
-                    cause = os.strerror(error.errno or 0)
-                    raise ConfigError(
-                        f"port {port} on {host} cannot be used: {cause}; {advice}"
-                    ) from None
+            if error := why_taken(address):
+                host, port = parse_address(address)
+                cause = os.strerror(error.errno or 0)
+                raise ConfigError(f"port {port} on {host} cannot be used: {cause}; {advice}")
+
+
+def why_taken(address: str) -> OSError | None:
+    """Return why nothing could listen there now, if that is so."""
+    try:
+        family, *_, place = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
+        with socket.socket(family) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(place)
+    except OSError as error:
+        return error
+    return None
 
 
 def write_layout(directory: Path, members: Sequence[Member], *, tls: bool = False) -> None:
@@ -371,7 +397,7 @@ def write_layout(directory: Path, members: Sequence[Member], *, tls: bool = Fals
         make_authority(directory / CERTIFICATES, cluster)
         issue(directory / CERTIFICATES, "client", CLIENT)
         for member in members:
-            issue(directory / CERTIFICATES, "node", str(member.node_id))
+            issue(directory / CERTIFICATES, "node", str(member.node_id), hosts=[HOST, "localhost"])
     for member in members:
         path = directory / f"node-{member.node_id}.toml"
         folder = f"{CERTIFICATES}/node-{member.node_id}"

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import IO, Any, TypeVar
 
 from folkmoot.cli.options import Options
-from folkmoot.cli.output import size
 from folkmoot.core.server import progress_report as core
+from folkmoot.views.units import size
 
 T = TypeVar("T")
 SAY_S = 2.0

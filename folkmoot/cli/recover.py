@@ -227,7 +227,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
         raise ConnectionLost(f"member {node} at {found.client_address}: {found.trouble}")
     voters = [one for one in view.members if one.voter]
     up = [one for one in voters if one.status is not None and one.node_id != node]
-    others = [one.node_id for one in up]
+    others = [one.node_id for one in up if not one.is_drained]  # those may be stopped, too
     if found.voter and not undo and all(one.is_drained for one in up):
         raise Unavailable(
             f"no voter but member {node} is up and takes clients: nobody could lead in its place"

@@ -11,7 +11,7 @@ import click
 from folkmoot.cli.argument_types import NAME
 from folkmoot.cli.exits import Absent, ExitCode
 from folkmoot.cli.options import CliCommand, CliGroup, DataCommand, Options
-from folkmoot.cli.output import duration
+from folkmoot.views.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster, ResourceInfo

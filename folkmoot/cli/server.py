@@ -14,7 +14,7 @@ import signal
 import sys
 import threading
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, TextIO, cast
+from typing import TYPE_CHECKING, Any, TextIO, cast
 
 import attrs
 import click
@@ -77,41 +77,45 @@ def member_options(command: Callable[..., object]) -> Callable[..., object]:
     return command
 
 
+_SERVER_OPTIONS = (
+    click.option(
+        "--join",
+        metavar="HOST:PORT,...",
+        help="A cluster that takes this server in, if it has no data yet.",
+    ),
+    click.option(
+        "--replaces", type=int, metavar="N", help="With --join: take the place of member N."
+    ),
+    click.option("--reader", is_flag=True, help="With --join: serve reads only, and have no vote."),
+    click.option("--tls", metavar="DIR", help="The folder with this server's certificate."),
+    click.option("--insecure", is_flag=True, help="Allow plain text beyond this machine."),
+)
+
+
+def server_options(command: Callable[..., object]) -> Callable[..., object]:
+    """All options that `server_config` takes, and --machine."""
+    for option in reversed(_SERVER_OPTIONS):
+        command = option(command)
+    return member_options(command)
+
+
 @click.command(cls=CliCommand)
-@member_options
+@server_options
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
     help="How much is logged.  [default info]",
 )
-@click.option(
-    "--join",
-    metavar="HOST:PORT,...",
-    help="A cluster that takes this server in, if it has no data yet.",
-)
-@click.option("--replaces", type=int, metavar="N", help="With --join: take the place of member N.")
-@click.option("--reader", is_flag=True, help="With --join: serve reads only, and have no vote.")
-@click.option("--tls", metavar="DIR", help="The folder with this server's certificate.")
-@click.option("--insecure", is_flag=True, help="Allow plain text beyond this machine.")
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_obj
 def server(
     options: Options,
-    node_id: int | None,
-    cluster: str | None,
-    data_dir: str | None,
-    members: tuple[str, ...],
-    assignments: tuple[str, ...],
+    /,
     machines: tuple[str, ...],
     log_level: str,
-    address: str | None,
-    join: str | None,
-    replaces: int | None,
-    reader: bool,
-    tls: str | None,
-    insecure: bool,
     stop_with_stdin: bool,
+    **given: Any,
 ) -> int:
     """Run one server, from the file of --config, the environment and flags.
 
@@ -129,13 +133,7 @@ def server(
 
     SIGTERM and Ctrl-C stop it gracefully: it hands leadership over, finishes and flushes.
     """
-    from folkmoot.url import SECURE_SCHEME
-
-    more = _joining(join, replaces, reader=reader)
-    more |= {"tls.directory": tls, "tls.insecure": insecure or None}
-    config = member_config(options, node_id, cluster, data_dir, members, assignments, address, more)
-    if join and join.startswith(SECURE_SCHEME) and not config.tls.directory:
-        raise click.UsageError(f"--join {join} needs this server's certificate: give --tls DIR")
+    config = server_config(options, **given)
     kinds = [load_machine(text) for text in machines]
     start_logging(log_level)
     if stop_with_stdin:
@@ -154,6 +152,27 @@ def server(
         backend="asyncio",
         backend_options={"use_uvloop": has_uvloop()},
     )
+
+
+def server_config(
+    options: Options,
+    *,
+    join: str | None,
+    replaces: int | None,
+    reader: bool,
+    tls: str | None,
+    insecure: bool,
+    **member: Any,
+) -> NodeConfig:
+    """Return what a server is started with. Raises ConfigError."""
+    from folkmoot.url import SECURE_SCHEME
+
+    more = _joining(join, replaces, reader=reader)
+    more |= {"tls.directory": tls, "tls.insecure": insecure or None}
+    config = member_config(options, more=more, **member)
+    if join and join.startswith(SECURE_SCHEME) and not config.tls.directory:
+        raise click.UsageError(f"--join {join} needs this server's certificate: give --tls DIR")
+    return config
 
 
 def member_config(
@@ -367,7 +386,7 @@ def _log_start(node: Node) -> None:
     log.info("node %d of cluster %r, process %d", status["node_id"], config.cluster, os.getpid())
     log.info("clients at %s, members at %s", node.client_address, node.peer_address or "-")
     if node.admin_url:
-        log.info("metrics and health at %s", node.admin_url)
+        log.info("page, metrics and health at %s", node.admin_url)
     log.info(
         "data in %s: term %d, last index %d", config.data_dir, status["term"], status["last_index"]
     )

@@ -11,8 +11,8 @@ from folkmoot.cli.argument_types import Whole
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliGroup, Options
-from folkmoot.cli.output import size
 from folkmoot.cli.server import member_config, member_options
+from folkmoot.views.units import size
 
 if TYPE_CHECKING:
     from folkmoot.core.snapshot.contents import Survey

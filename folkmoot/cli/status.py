@@ -13,12 +13,12 @@ from folkmoot.cli.catching_up import bars
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.invocation import typed
 from folkmoot.cli.options import CliCommand, Options
-from folkmoot.cli.output import duration, size
+from folkmoot.views.units import duration, size
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from folkmoot.cli.members import ClusterView
+    from folkmoot.views.members import ClusterView
 
 ASK_TIMEOUT_S = 1.0
 """A member that has not answered by then is shown as down."""

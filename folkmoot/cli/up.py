@@ -22,9 +22,9 @@ from folkmoot.cli.options import CliCommand, Options
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from folkmoot.cli.members import ClusterView
     from folkmoot.cli.output import Output
     from folkmoot.cli.processes import LocalCluster
+    from folkmoot.views.members import ClusterView
 
 TRY = (
     "folkmoot set greetings me hello",
@@ -86,6 +86,7 @@ def up(
         code = running.run(lambda signals: add_server(options, machines), is_stream=True)
         return ExitCode.OK if code > 128 else code
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
+        cluster.add_pages()
         teller = Teller(options.out, cluster, verbose=verbose)
         code = running.run(lambda signals: serve(cluster, teller), is_stream=True)
     was_stopped = code > 128  # by a signal, which is how this command is meant to end
@@ -157,9 +158,12 @@ class Teller:
     def ready(self, leader: int) -> None:
         """Say where the cluster is and what to try."""
         cluster = self.cluster
+        page = cluster.page(leader % len(cluster.servers) + 1)  # the leader is there to be killed
         if self.out.as_json:
             pids = {str(server.node_id): server.pid for server in cluster.servers}
-            self.say("ready", url=cluster.url, directory=str(cluster.directory), pids=pids)
+            self.say(
+                "ready", url=cluster.url, directory=str(cluster.directory), pids=pids, page=page
+            )
             return
         count = len(cluster.servers)
         servers = "1 server is" if count == 1 else f"{count} servers are"
@@ -168,8 +172,10 @@ class Teller:
             f"  node {one.node_id}  pid {one.pid:<7} clients at {one.member.client_address}"
             for one in cluster.servers
         ]
+        lines += ["", f"Look at it in a browser:  {_bold(page, self.out.use_colour)}"]
         exports = [f"export FOLKMOOT_URL={cluster.url}"]
         if cluster.certificate is not None:
+            lines.append(f"It asks for a token: {typed('folkmoot token issue me')}")
             exports.append(f"export FOLKMOOT_TLS_DIRECTORY={cluster.certificate}")
         here = "" if typed(TRY[0]) == TRY[0] else " in this directory"
         lines += [

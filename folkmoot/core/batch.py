@@ -90,6 +90,8 @@ class Group:
     decoded: Any = attrs.field(default=None, eq=False, repr=False)
     is_checked: bool = attrs.field(default=False, eq=False, repr=False)
     """Whether all arguments in `decoded` were found to be right (see core/replica/admission.py)."""
+    arrived_at: float = attrs.field(default=0.0, eq=False, repr=False)
+    """When this server took it from its client."""
 
 
 @attrs.define

@@ -307,10 +307,14 @@ class Member:
 @instead({})
 @attrs.frozen(kw_only=True)
 class AdminConfig:
-    """The admin port: metrics, health and status over HTTP."""
+    """The admin port: the page, metrics, health and status over HTTP."""
 
     listen: str = attrs.field(default="", validator=_text)
     """Its address, host:port. Empty: there is none. With `tls.directory` it speaks HTTPS."""
+    anonymous_actions: bool = attrs.field(default=False, validator=_flag)
+    """True lets whoever reaches the page of a server without certificates break locks, end sessions
+    and move leadership. With certificates the access rules decide.
+    """
 
 
 @instead({})
@@ -403,6 +407,10 @@ class NodeConfig:
     replace_after_s: float = _number(0.0, 0.0, 1e7)
     """A voter that the leader has not heard of for so long is replaced by a learner that is up to
     date, if there is one. 0: never, an operator decides.
+    """
+    slow_operation_s: float = _number(0.25, 0.0, 3600)
+    """A write or read that takes this server longer is logged, with where its time went; one in
+    five seconds. 0: none is.
     """
     peer_listen: str = ""
     """host:port to listen on for members; empty: this member's own peer_address."""

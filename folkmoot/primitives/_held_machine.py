@@ -233,6 +233,12 @@ class HeldMachine(WatchedMachine):
         """Say whether something is held under this token."""
         return token in self._grants.holders
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the claims with which a session holds, and those with which it waits."""
+        claims = self._grants.of_session(session)
+        held = sum(one.token > 0 for one in claims)
+        return {"holds": held, "waits": len(claims) - held}
+
     def has_claim(self, session: int, request: int) -> bool:
         """Say whether a request waits, or holds a part."""
         return self._grants.find(session, request) is not None

@@ -202,6 +202,10 @@ class WaitingMachine(WatchedMachine):
         self.gone(context)
         return True
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the requests of a session that wait."""
+        return {"waits": len(self._waits.of_session(session))}
+
     def session_ended(self, context: Context, session: int) -> None:
         """Forget what the session waited for and subscribed to."""
         super().session_ended(context, session)

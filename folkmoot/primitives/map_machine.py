@@ -427,6 +427,10 @@ class MapMachine(SubscribedMachine):
         if not is_told:
             context.publish(self._subscriptions.everybody(), "missed")
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the keys that go with a session."""
+        return {"keys": len(self._owned.get(session, ()))}
+
     def keeps_open(self, context: Context, session: int) -> bool:
         """Say whether the session owns a key."""
         return session in self._owned

@@ -304,6 +304,11 @@ class QueueMachine(Machine):
         self._order.free(item)
         self._serve(context)
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the items that a session works on, and its requests that wait."""
+        waits = self._waits.of_session(session)
+        return {"items": len(self._takers.get(session, ())), "waits": len(waits)}
+
     def session_ended(self, context: Context, session: int) -> None:
         """What it worked on is delivered again, or dead."""
         requests = self._waits.of_session(session)

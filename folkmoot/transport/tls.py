@@ -89,7 +89,7 @@ class Tls:
         """
         if self._unread:
             data = self._unread + data
-        at, size, parts = 0, len(data), []
+        at, size, parts = 0, len(data), list[bytes]()
         while size - at >= _HEADER_BYTES and not (self.failure or self.has_ended):
             end = at + _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
             if end > size and end - at <= _ENCRYPTED_BYTES_MAX:

@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from folkmoot.cli.catching_up import share_of, snapshot_of, words
-from folkmoot.cli.members import ClusterView, merge
 from folkmoot.cli.progress_bar import Bars
 from folkmoot.cli.status import COLUMNS, render, rows
 from folkmoot.core.server.progress_report import Progress
+from folkmoot.views.members import ClusterView, merge, share_of, snapshot_of, words
 from tests.cli.test_members import MEMBERS, answer
 from tests.cli.test_progress_bar import Terminal
 

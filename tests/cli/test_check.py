@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.cli.check import MEASURES, State, problems_of, with_limits
-from folkmoot.cli.members import ClusterView, MemberView
+from folkmoot.cli.check import with_limits
+from folkmoot.views.members import ClusterView, MemberView
+from folkmoot.views.problems import MEASURES, State, problems_of
 
 TIGHT = {"free_bytes": 1500e6, "reserve_bytes": 1000e6}
 
@@ -33,7 +34,7 @@ def view(*, leads: bool = True, **said: Any) -> ClusterView:
     ],
 )
 def test_problems_with_the_worst_first(said: dict[str, Any], states: list[State]) -> None:
-    assert [state for state, _ in problems_of(view(**said), MEASURES)] == states
+    assert [state for state, *_ in problems_of(view(**said), MEASURES)] == states
 
 
 def test_none_lifts_a_limit_in_either_direction() -> None:

@@ -6,7 +6,8 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.locks import Lock, Party, Task, draw, gather_locks, gather_tasks
+from folkmoot.cli.locks import Task, draw, gather_locks, gather_tasks
+from folkmoot.views.holders import Lock, Party
 
 
 def party(number: int, seconds: float = 2) -> Party:

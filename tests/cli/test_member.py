@@ -9,9 +9,9 @@ import anyio
 import pytest
 
 from folkmoot.cli import member, members
-from folkmoot.cli.members import ClusterView, merge
 from folkmoot.cli.options import Options
 from folkmoot.core.errors import ConditionFailed, OtherCluster, Unavailable
+from folkmoot.views.members import ClusterView, merge
 
 
 def view(index: int, commit_index: int, *, voter: bool, news: str = "") -> ClusterView:

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from folkmoot.cli.members import ClusterView, merge
 from folkmoot.cli.status import Rate, rows
 from folkmoot.core.errors import ConnectionLost
+from folkmoot.views.members import ClusterView, merge
 
 MEMBERS = [
     {

@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.cli.output import Output, duration, jsonable, size
+from folkmoot.cli.output import Output, jsonable
 from folkmoot.core.printable import printable
+from folkmoot.views.units import duration, size
 
 ROWS: list[dict[str, Any]] = [
     {"name": "a\tb", "size": 1, "more": b"\xff"},

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import anyio
 
-from folkmoot.cli.members import ClusterView, ask, look
+from folkmoot.cli.members import ask, look
 from folkmoot.cli.processes import free_ports
 from folkmoot.core.errors import FolkmootError
+from folkmoot.views.members import ClusterView
 
 ROOT = Path(__file__).parent.parent.parent
 COUNT = 10

@@ -73,6 +73,7 @@ def test_none_is_forgotten() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
     below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring"}
     below |= {"check"}  # in test_monitoring.py
+    below |= {"doctor", "debug"}  # in test_doctor.py
     local = {"demo", "log", "certs", "config", "completion", "version"}
     assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
 

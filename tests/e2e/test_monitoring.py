@@ -9,7 +9,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import quote
@@ -20,7 +20,7 @@ import yaml  # noqa: TID251 - the files of Prometheus
 
 from folkmoot import certificates
 from folkmoot.cli.members import look
-from folkmoot.cli.processes import LocalCluster, free_ports, local_cluster
+from folkmoot.cli.processes import LocalCluster, LocalServer, free_ports, local_cluster
 from folkmoot.transport.credentials import Credentials
 from tests.admin.test_metrics import FILES, needs_prometheus
 from tests.e2e.test_cli_secure import run
@@ -97,6 +97,28 @@ def test_who_is_told_what(cluster: LocalCluster) -> None:
     assert get(cluster, "/health/live")[0] == 200
 
 
+@contextmanager
+def full_disk(cluster: LocalCluster, server: LocalServer) -> Iterator[bool]:
+    """Start a server on a small disk and fill that; without root, under a huge reserve instead."""
+    disk = cluster.directory / "small"
+    disk.mkdir()
+    mount = ["mount", "-t", "tmpfs", "-o", "size=200m", "none", str(disk)]
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as stack:
+        if is_real := subprocess.run(mount, capture_output=True).returncode == 0:
+            stack.callback(subprocess.run, ["umount", "--lazy", str(disk)], check=True)
+            shutil.move(cluster.directory / f"node-{server.node_id}", disk / "data")
+            patch.setenv("FOLKMOOT_DATA_DIR", str(disk / "data"))
+        else:
+            patch.setenv("FOLKMOOT_STORAGE_RESERVE_BYTES", str(1 << 40))
+        server.start()
+        until(lambda: is_whole(cluster))
+        if is_real:
+            assert "disk low" not in run(cluster.url, "status")
+            (disk / "ballast").write_bytes(bytes(100 << 20))
+            until(lambda: "disk low" in run(cluster.url, "status"))
+        yield shutil.disk_usage(disk).free < 1 << 40
+
+
 def faults(cluster: LocalCluster) -> Iterator[str]:
     """Do one harm after the other, and say which."""
     victim = cluster.server(anyio.run(cluster.wait_ready, 30) % 3 + 1)
@@ -108,13 +130,10 @@ def faults(cluster: LocalCluster) -> Iterator[str]:
     victim = cluster.server(anyio.run(cluster.wait_ready, 30) % 3 + 1)
     victim.kill()
     yield "killed"
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("FOLKMOOT_STORAGE_RESERVE_BYTES", str(1 << 40))
-        victim.start()
-    until(lambda: is_whole(cluster))
-    if shutil.disk_usage(cluster.directory).free < 1 << 40:
-        yield "full"
-    cluster.kill()
+    with full_disk(cluster, victim) as is_full:
+        if is_full:
+            yield "full"
+        cluster.kill()
     yield "all killed"
 
 

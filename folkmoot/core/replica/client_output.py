@@ -24,6 +24,7 @@ from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.read_queue import Query
+from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
@@ -134,12 +135,18 @@ class ClientOutput:
         query: Query = multiplexer.query
         if connection.identity:
             query = partial(self.replica.gatekeeper.query, connection)
+        timings, began = self.replica.timings, self.replica.clock()
         frame = read.next_frame(query, multiplexer.index, self._look_at_clock)
+        now = self.replica.clock()
+        if now - began >= DELAY_MIN_S:
+            timings.delayed(Delay.ANSWERING, began, now)
         connection.due_reads.popleft()
         if read.left:
             connection.due_reads.append(read)
         else:
             self.replica.reads.done(read)
+            if now - read.arrived_at >= timings.slow_s:
+                timings.was_slow("read", read.session_id, read.arrived_at, now)
         return frame
 
     def _look_at_clock(self) -> bool:

@@ -412,6 +412,7 @@ class Clients:
         read = PendingRead(
             connection, request_id, at_least, connection.session_id, after_sequence, body, count
         )
+        read.arrived_at = now
         overload: FolkmootError | None = self.replica.reads.overload(read, limits)
         if connection.identity not in ("", LOCAL):
             gatekeeper = self.replica.gatekeeper

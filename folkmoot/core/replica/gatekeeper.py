@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 METRICS = "folkmoot/metrics"
 """The name on which "read" lets a client see the metrics."""
-_OF_SERVERS = ("status", "join")
+_OF_SERVERS = ("status", "history", "join")
 """All that a server's certificate may ask at the address for clients."""
 _CERTIFICATE = 7
 """Where that stands among the arguments of `join`."""

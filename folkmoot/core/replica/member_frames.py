@@ -10,6 +10,7 @@ Pure: no I/O, no clock, no randomness.
                again and again while it is (see core/replica/storage_full.py)
 
     INFO       what a member says of itself has changed (core/replica/greeting.py)
+    TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.
@@ -39,6 +40,8 @@ from folkmoot.transport.frame import encode_frame
 FORWARD = 64
 SHORTAGE = 65
 INFO = 80
+TRANSFER = 81
+_TRANSFER = struct.Struct("<QQ")
 _CONSENSUS = 32
 _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
     Kind.OPEN_SESSION: (decode_open, SMALL_BYTES_MAX),
@@ -135,6 +138,18 @@ def _decode_group(sender: NodeId, group: Group) -> None:
         raise RemoteProtocolError(
             f"member {sender} forwarded findings of member {group.decoded.node_id}"
         )
+
+
+def encode_transfer(term: int, node_id: int) -> bytes:
+    """One frame that asks the leader of `term` to hand over to a member."""
+    return encode_frame(TRANSFER, _TRANSFER.pack(term, node_id))
+
+
+def decode_transfer(body: bytes) -> tuple[int, int]:
+    """The term and the member. Raises RemoteProtocolError, only that."""
+    if len(body) != _TRANSFER.size:
+        raise RemoteProtocolError(f"TRANSFER: {len(body)} bytes, {_TRANSFER.size} are needed")
+    return _TRANSFER.unpack(body)
 
 
 def encode_shortage(term: int, shortage: Shortage | None) -> bytes:

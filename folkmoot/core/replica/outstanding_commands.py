@@ -42,6 +42,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.batch import Group
+from folkmoot.core.replica.timings import Timings
 
 FRAME_OVERHEAD_BYTES = 64
 """A client counts the bytes of its operations, and not what a frame has beside them."""
@@ -85,6 +86,7 @@ class OutstandingCommands:
     bytes_max: int
     session_bytes_max: int
     retry_s: float
+    timings: Timings = attrs.field(factory=Timings, kw_only=True)
     size_bytes: int = 0
     under_way_bytes: int = 0
     sessions: dict[int, SessionCommands] = attrs.field(factory=dict)
@@ -206,6 +208,7 @@ class OutstandingCommands:
     def add_commands(self, session_id: int, group: Group, now: float) -> None:
         """Take the next commands of a session."""
         session = self.sessions[session_id]
+        group.arrived_at = now
         session.groups.append((session.next_sequence, group))
         session.next_sequence += group.count
         session.size_bytes += len(group.payload)
@@ -222,7 +225,9 @@ class OutstandingCommands:
             return
         groups = session.groups
         while groups and groups[0][0] + groups[0][1].count <= last_sequence + 1:
-            size_bytes = len(groups.popleft()[1].payload)
+            _, group = groups.popleft()
+            self.timings.written(session_id, group.count, group.arrived_at, now)
+            size_bytes = len(group.payload)
             session.size_bytes -= size_bytes
             self.size_bytes -= size_bytes
             if session.routed:

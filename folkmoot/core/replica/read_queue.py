@@ -67,6 +67,7 @@ class PendingRead:
     """Not a read but a session that wants to be resumed: it needs the log's end just the same."""
     is_question: bool = attrs.field(default=False, kw_only=True)
     """Not a read but an ADMIN frame, which is to be judged by the newest access rules."""
+    arrived_at: float = attrs.field(default=0.0, kw_only=True)
     refusal: str = ""
     """Why its operations are not asked, but refused."""
     operations: Iterator[Any] | None = attrs.field(default=None, repr=False)

@@ -42,9 +42,11 @@ from folkmoot.core.replica.member_frames import (
     FORWARD,
     INFO,
     SHORTAGE,
+    TRANSFER,
     decode_consensus,
     decode_forward,
     decode_shortage,
+    decode_transfer,
     encode_consensus,
     encode_forward,
 )
@@ -52,7 +54,9 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.status import transfer_requested
 from folkmoot.core.replica.storage_full import Reserves
+from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 from folkmoot.core.replica.upkeep import Upkeep
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
@@ -114,6 +118,10 @@ class Replica:
     - Only what was applied here is told to clients of this server.
     """
 
+    # For operators; whoever drives it knows these.
+    version = admin_url = ""
+    self_report: Callable[[], Mapping[str, object]] = dict
+
     def __init__(
         self,
         *,
@@ -129,7 +137,7 @@ class Replica:
         """With the limits of the cluster (core/snapshot/bootstrap.py)."""
         self.node_id, self.raft = config.node_id, raft
         self.clock = clock
-        self.started_at = clock()
+        self.started_at = self._leader_since = clock()
         self.standing = Standing(self, identity)
         self.greeting = Greeting(self)
         self.member_changes = MemberChanges(self)
@@ -138,10 +146,10 @@ class Replica:
         """In Unix seconds; None without TLS."""
         self.storage = storage
         self.peers = peers
-        self.counts = Counts()
+        self.counts, self.timings = Counts(), Timings(config.slow_operation_s)
         limits, kept, retry_s = config.limits, config.storage, 2 * config.raft.election_timeout_s
         self.outstanding = OutstandingCommands(
-            limits.pending_bytes_max, limits.session_window_bytes, retry_s
+            limits.pending_bytes_max, limits.session_window_bytes, retry_s, timings=self.timings
         )
         self.router = Router(
             config, raft, multiplexer, self.outstanding, self.counts, peers.is_full
@@ -161,8 +169,6 @@ class Replica:
         self.clients = Clients(self)
         self.trace: Callable[[Any], None] = lambda event: None
         """Told every event that a server's log is to say: see `TraceEvent`."""
-        self.version = ""
-        """Of the program, for status."""
         self.connections_max = config.limits.connections_max
         """Clients that may be connected; fewer where there are too few file descriptors."""
         self._outbox: dict[NodeId, list[bytes]] = {}
@@ -209,6 +215,8 @@ class Replica:
             self.reserves.heard(*decode_shortage(sender, body), now)
         elif frame_type == INFO:
             self.greeting.heard_info(sender, body)
+        elif frame_type == TRANSFER:
+            transfer_requested(self, now, *decode_transfer(body))
         elif is_snapshot(frame_type):
             self.snapshots.heard(sender, frame_type, body, now)
         else:
@@ -268,7 +276,7 @@ class Replica:
         if self.reads.unconfirmed and state.leader is not None:
             self._begin_round(now)
         if state.leader != self._told_leader:
-            self._tell_leader()
+            self._tell_leader(now)
         self._pass_on(now)
         if is_look:
             upkeep.after(now)
@@ -392,7 +400,7 @@ class Replica:
         commit_index, begin = self.applicable, self.multiplexer.index
         applied_bytes, ends_at = 0, now + APPLY_S
         compacting, upkeep, is_late = self.compacting, self.upkeep, False
-        log = self.raft.state.log
+        log, applied_at = self.raft.state.log, now
         while self.multiplexer.index < commit_index and not is_late:
             next_one = log.get(self.multiplexer.index + 1)
             batches = self._read_batches(commit_index) if next_one is None else (next_one,)
@@ -411,7 +419,10 @@ class Replica:
                 batch.release()
                 applied_bytes += len(batch.data)
                 self.counts.entries_applied += batch.last_index - batch.first_index + 1
-                self._tell(applied, now)
+                began, applied_at = applied_at, self.clock()
+                if applied_at - began >= DELAY_MIN_S:
+                    self.timings.delayed(Delay.APPLYING, began, applied_at)
+                self._tell(applied, applied_at)
                 if compacting.applied(len(batch.data)):
                     upkeep.is_compacting = True
                     upkeep.look()
@@ -478,8 +489,10 @@ class Replica:
             self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
             self.counts.resyncs += applied.resyncs
 
-    def _tell_leader(self) -> None:
-        self._told_leader = self.raft.leader
+    def _tell_leader(self, now: float) -> None:
+        if self._told_leader is None:
+            self.timings.delayed(Delay.NO_LEADER, self._leader_since, now)
+        self._told_leader, self._leader_since = self.raft.leader, now
         self.clients.leader_changed()
 
     def check_leader(self) -> None:

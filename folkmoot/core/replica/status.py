@@ -8,7 +8,9 @@ cluster's view asks every member. What takes longer than a turn, saving a backup
 from __future__ import annotations
 
 import hmac
+from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -23,6 +25,8 @@ from folkmoot.core.replica.member_changes import (
     promote_member,
     remove_member,
 )
+from folkmoot.core.replica.member_frames import encode_transfer
+from folkmoot.core.replica.session_listing import owners, sessions
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
 from folkmoot.core.state.machine import declared_action, for_anybody, needs, operates
 from folkmoot.core.state.sessions import hash_secret
@@ -32,10 +36,11 @@ from folkmoot.core.types import NodeId
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
 
-SESSIONS_MAX = 1000
-"""Sessions in one answer."""
 DRAINED_MAX = 100
 """So many clients are sent away at each question of `drain`: they are not to come all at once."""
+COUNTED_MAX = 10_000
+"""Resources that a report counts by type."""
+REPORT_WORK = 1000
 BROKEN_MAX = 20
 """Broken resources in a status."""
 
@@ -65,6 +70,7 @@ def status(replica: Replica, now: float) -> dict[str, object]:
         "uptime_s": round(now - replica.started_at, 3),
         "unix_s": raft.state.unix_ms() / 1000,
         "certificate_ends_at": replica.certificate_ends_at(),
+        "admin_url": replica.admin_url,
         "members": _members(replica, snapshots["sending"]),
         "configuration": _configuration(replica),
         "sessions": len(multiplexer.sessions),
@@ -80,6 +86,12 @@ def status(replica: Replica, now: float) -> dict[str, object]:
     }
 
 
+@for_anybody
+def history(replica: Replica, now: float) -> dict[str, object]:
+    """The status, and the writes of this server's clients in the last minutes."""
+    return status(replica, now) | {"history": replica.timings.history(now)}
+
+
 @needs("read")
 def metrics(replica: Replica, now: float) -> dict[str, object]:
     """The status with the counts of the whole cluster, and without any name or path."""
@@ -91,8 +103,27 @@ def metrics(replica: Replica, now: float) -> dict[str, object]:
         "is_leader": replica.raft.leader == replica.node_id,
         "sessions_lost": replica.counts.sessions_lost,
         "late_turns": replica.counts.late_turns,
+        "writes_by_time": list(replica.timings.writes),
+        "writes_s": replica.timings.writes_s,
+        "slow_operations": replica.timings.slow,
         "resyncs": replica.counts.resyncs,
         "access_denied": replica.counts.access_denied,
+    }
+
+
+@operates
+def report(replica: Replica, now: float) -> dict[str, object]:
+    """All that a maintainer may want to know of this server, and nothing of what it stores."""
+    replica.clients.backlog.work += REPORT_WORK
+    kinds = Counter(
+        one.type_name
+        for one in islice(replica.multiplexer.directory.resources.values(), COUNTED_MAX)
+    )
+    return {
+        **metrics(replica, now),
+        **history(replica, now),
+        **replica.self_report(),
+        "resource_types": dict(kinds),
     }
 
 
@@ -188,6 +219,25 @@ def transfer_leader(replica: Replica, now: float, node_id: int) -> int:
 
 
 @operates
+def request_transfer(
+    replica: Replica, now: float, node_id: Annotated[int, Between(0, INDEX_MAX)]
+) -> None:
+    """As `transfer_leader`, at any member. One that follows passes it on, and hears no answer."""
+    leader = replica.raft.leader
+    if leader is None or leader == replica.node_id:
+        transfer_leader(replica, now, node_id)
+    else:
+        replica.post(leader, encode_transfer(replica.raft.term, node_id))
+
+
+def transfer_requested(replica: Replica, now: float, term: int, node_id: int) -> None:
+    """Take an operator's request that another member has passed on."""
+    if term == replica.raft.term:
+        with suppress(FolkmootError):  # the operator sees that leadership stays where it is
+            transfer_leader(replica, now, node_id)
+
+
+@operates
 def drain(
     replica: Replica,
     now: float,
@@ -202,27 +252,6 @@ def drain(
         replica.clients.send_away(DRAINED_MAX)
     leader, _ = replica.leader_fields()
     return {"sessions": len(replica.clients.by_session), "leads": leader == replica.node_id}
-
-
-@operates
-def sessions(
-    replica: Replica, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
-) -> list[dict[str, object]]:
-    """The first open sessions by id, at most SESSIONS_MAX."""
-    multiplexer = replica.multiplexer
-    return [
-        {
-            "session_id": session.id,
-            "name": session.client_name,
-            "origin": session.origin,
-            "identity": session.identity,
-            "timeout_ms": session.timeout_ms,
-            "silent_ms": max(multiplexer.time - session.last_seen, 0),
-            "pending_events": session.events.count,
-            "open_resources": len(session.opened),
-        }
-        for session in islice(multiplexer.sessions, min(limit, SESSIONS_MAX))
-    ]
 
 
 @needs("read")
@@ -257,13 +286,15 @@ def report_loss(
 ADMIN_OPERATIONS: Mapping[str, Operation] = {
     function.__name__: operation_of("admin", function)
     for function in (
-        *(status, metrics, transfer_leader, drain, sessions, explain, report_loss),
+        *(status, history, metrics, report, sessions, owners, explain, report_loss),
+        *(transfer_leader, request_transfer, drain),
         *(join, remove_member, promote_member, demote_member),
     )
 }
 """Their arguments are checked like those of a machine's operations."""
 _ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
-_UNAUDITED = frozenset({"sessions", "snapshot_read", "snapshot_end"})
+_CENSORED = frozenset({"status", "history"})
+_UNAUDITED = frozenset({"sessions", "owners", "snapshot_read", "snapshot_end"})
 """They change nothing, and are asked again and again."""
 
 
@@ -295,7 +326,7 @@ def answer(replica: Replica, connection: ClientConnection, question: list[Any], 
         if operation in ADMIN_OPERATIONS:
             ADMIN_OPERATIONS[operation].check(arguments)
             result = ADMIN_OPERATIONS[operation].function(replica, now, *arguments)
-            reply(gatekeeper.censored(connection, result) if operation == "status" else result)
+            reply(gatekeeper.censored(connection, result) if operation in _CENSORED else result)
         elif operation in backups:
             backups[operation](connection, arguments, reply, now)
         else:

@@ -34,7 +34,7 @@ class DiskDriver:
         self.store = store
         self.inline: list[Write] = []
         self.failure: BaseException | None = None
-        self.done: deque[int] = deque()
+        self.done: deque[tuple[int, float]] = deque()
         self._inline_max_s = math.inf if in_memory else config.inline_sync_max_s
         self._wakeup = wakeup
         kind = InstantWriter if in_memory else StorageWriter
@@ -85,12 +85,15 @@ class DiskDriver:
             "sync_ewma_ms": round(self._writer.sync_ewma_s * 1000, 3),
         }
 
-    def take_done(self) -> int:
-        """The highest number that the worker has made durable since the last call; 0: none."""
-        number = 0
+    def take_done(self) -> tuple[int, float]:
+        """The highest number that the worker has made durable since the last call, and how many
+        seconds it has worked for that.
+        """
+        number, took_s = 0, 0.0
         while self.done:
-            number = self.done.popleft()
-        return number
+            number, elapsed_s = self.done.popleft()
+            took_s += elapsed_s
+        return number, took_s
 
     def close(self) -> None:
         """Finish what was submitted, and close the log. A compaction is left unfinished."""
@@ -99,7 +102,7 @@ class DiskDriver:
         self.store.close()
 
     def _on_durable(self, number: int, elapsed_s: float) -> None:
-        self.done.append(number)
+        self.done.append((number, elapsed_s))
         self._wakeup.set_from_thread()
 
     def _on_error(self, error: BaseException) -> None:

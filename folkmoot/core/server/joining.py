@@ -15,7 +15,7 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, SMALL_BYTES_MAX, FrameType, decode, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -41,6 +41,7 @@ log = logging.getLogger("folkmoot.server")
 
 ANSWER_S = 2.0
 """For so long one server is waited for."""
+ANSWER_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
 """Between two questions, while the leader has not committed the entry that names the newcomer."""
 
@@ -111,7 +112,7 @@ async def join(
     while True:
         address = address or given[rounds % len(given)]
         try:
-            answers = await _ask(transport, address, question)
+            answers = await ask_server(transport, address, question)
         except Elsewhere as error:
             address = str(error)
         except Unavailable as error:
@@ -144,7 +145,7 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
     """
     for address in config.join.addresses.split(","):
         try:
-            await _ask(transport, address.strip(), ("status",), cluster_id)
+            await ask_server(transport, address.strip(), ("status",), cluster_id)
         except OtherCluster:
             raise NotAMember(
                 f"{config.data_dir} is that of a cluster of this server alone, and {address} is in "
@@ -154,7 +155,7 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
             continue  # it may have left long ago
 
 
-async def _ask(
+async def ask_server(
     transport: Transport, address: str, question: Sequence[object], cluster_id: bytes = b""
 ) -> _Answers:
     """Ask one server, once. Raises Unavailable where another one should be asked."""
@@ -162,7 +163,7 @@ async def _ask(
     answers = _Answers()
     try:
         with anyio.fail_after(ANSWER_S):
-            link = await transport.connect(address, answers, frame_bytes_max=SMALL_BYTES_MAX)
+            link = await transport.connect(address, answers, frame_bytes_max=ANSWER_BYTES_MAX)
             try:
                 link.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, ""))
                 link.send(encode(FrameType.ADMIN, 1, operation, arguments))

@@ -39,8 +39,10 @@ from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError
 from folkmoot.core.identity import Identity
 from folkmoot.core.levels import lacking
 from folkmoot.core.raft import Configuration, Raft, Role
+from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.founding import founded_alone, new_identity
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
@@ -48,6 +50,7 @@ from folkmoot.core.server.incoming_links import IncomingLinks
 from folkmoot.core.server.joining import check_alone, check_free, join
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
+from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.fault_votes import Reports
@@ -114,6 +117,7 @@ class Server:
         self.client_address = ""
         self.peer_address = ""
         self.progress = Reporter()
+        self._recent = RecentEvents(self.unix_clock)
         self._registry = registry
         self._files = files
         self._peer_changes: list[tuple[NodeId, Mapping[str, Any] | None]] = []
@@ -233,13 +237,13 @@ class Server:
         )
         if self.transport.identity:
             self.replica.greeting.present(self.transport.identity)
-        self.replica.trace = self._log_trace
+        self.replica.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         self._check_members(raft.configuration)
         reserve_bytes = config.storage.memory_reserve_bytes
         if reserve_bytes:
             self.replica.free_memory = FreeMemory(2 * reserve_bytes)
-        self.replica.version = __version__
+        self.replica.version, self.replica.self_report = __version__, self._self_report
         # One that others have been members of is no mistake, however old its --join is.
         present, first = raft.configuration, Bootstrap.decode(store.identity.bootstrap)
         was_alone = present.is_alone(config.node_id) and present.last_id == config.node_id
@@ -320,7 +324,17 @@ class Server:
                 ",".join(others),
             )
 
+    def _self_report(self) -> dict[str, object]:
+        settings = settings_of(self.replica.config)
+        return {"host": host_facts(), "settings": settings, "events": list(self._recent.events)}
+
+    def _log_slow(self, text: str) -> None:
+        self._recent.add(text)
+        log.warning("%s", text, extra={"folkmoot_event": "slow"})
+
     def _log_trace(self, event: TraceEvent) -> None:
+        if type(event) is not Committed:
+            self._recent.trace(event)
         cause = getattr(event, "cause", None)
         is_news = not isinstance(cause, KnownFault)  # else its traceback would tell nothing
         if is_news and cause is not None:
@@ -367,6 +381,7 @@ class Server:
     # links
 
     def _peer_changed(self, node_id: NodeId, told: Mapping[str, Any] | None) -> None:
+        self._recent.add(f"the link to member {node_id} is {'down' if told is None else 'up'}")
         self._peer_changes.append((node_id, told))
         self.wakeup.set()
 
@@ -391,14 +406,18 @@ class Server:
                 await self.wakeup.wait(wait_s)
                 if self._stopping and self._may_stop():
                     break
-                begun = self._turn()
-                if begun - now > wait_s + LATE_S:
-                    replica.counts.late_turns += 1
+                begun = clock()
+                if begun - now > wait_s + DELAY_MIN_S:
+                    replica.timings.delayed(Delay.HELD_UP, now + wait_s, begun)
+                    replica.counts.late_turns += begun - now > wait_s + LATE_S
+                self._turn(begun)
                 while disk.inline:
                     # What this turn sent leaves before the own disk is asked (§10.2.1).
                     if not writes_at_once and self.peers.links:
                         await anyio.lowlevel.checkpoint()
-                    number, now = disk.sync_inline(), clock()
+                    before, number, now = clock(), disk.sync_inline(), clock()
+                    if now - before >= DELAY_MIN_S:
+                        replica.timings.delayed(Delay.DISK, before, now)
                     replica.durable(number, now)
                     replica.settle(now)
                 replica.counts.turn_took(clock() - begun)
@@ -409,16 +428,16 @@ class Server:
             raise
         links.cancel()
 
-    def _turn(self) -> float:
-        """Do one turn; return when it began."""
+    def _turn(self, now: float) -> None:
         replica, disk, incoming = self.replica, self.disk, self.incoming
         if disk.failure is not None:
             raise disk.failure
         if replica.standing.not_a_member is not None:
             raise replica.standing.not_a_member
-        now = self.clock()
         if disk.done:
-            replica.durable(disk.take_done(), now)
+            number, took_s = disk.take_done()
+            replica.timings.delayed(Delay.DISK, now - took_s, now)
+            replica.durable(number, now)
         if disk.answers:
             disk.take_answers()
             replica.upkeep.look()
@@ -430,7 +449,6 @@ class Server:
             incoming.look(now)
             self._report_progress()
         replica.turn(now)
-        return now
 
     def _take_peer_changes(self) -> None:
         changes, self._peer_changes = self._peer_changes, []

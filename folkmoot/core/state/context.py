@@ -172,8 +172,8 @@ class EntryContext(ReadContext):
         """
         self.replaced: list[Session] = []
         """Sessions that another one has taken over in this entry."""
-        self.revoked: list[Session] = []
-        """Sessions that end with this entry, as it takes rights away that they use."""
+        self.revoked: list[tuple[Session, str]] = []
+        """Sessions that an administrator ends with this entry, and how."""
         self.audited: list[Audited] = []
         """What this batch has done that belongs into the audit trail."""
         self.bereft: set[int] = set()

@@ -23,7 +23,6 @@ from itertools import takewhile
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.context import ASIDE_MAX, EntryContext
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.session_end import SessionEnd, as_many_as_fit
@@ -153,7 +152,7 @@ class EntryFrame:
         while context.replaced:
             self.end(context.replaced.pop(), "closed")
         while context.revoked:
-            self.end(context.revoked.pop(), REVOKED, early=True)
+            self.end(*context.revoked.pop(), early=True)
         while context.overflowed:
             for session_id in sorted(context.overflowed):
                 self._settle(session_id)

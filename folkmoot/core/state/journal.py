@@ -61,6 +61,7 @@ OFFERED = "offered"
 """It had offered what it held to another one, and none came in time."""
 REVOKED = "rights revoked"
 """An administrator took a right away that it was using."""
+EVICTED = "ended by an operator"
 UNREAD = "unread"
 """It ended early, as its client did not take its events."""
 BY_CLIENTS = frozenset({STOOD_STILL, UNSERVED})

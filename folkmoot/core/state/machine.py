@@ -379,6 +379,10 @@ class Machine:
         """Return how many filters a session has subscribed with, for quotas."""
         return 0
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count what goes with a session, for operators: {"seats": 2}. Changes nothing."""
+        return {}
+
     def events_of(self, name: str, args: list[Any]) -> int:
         """Return about how many events a command may be for watchers: a transaction has a bound."""
         return 0

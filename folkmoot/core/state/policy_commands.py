@@ -18,6 +18,7 @@ import attrs
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.state.context import EntryContext, ReadContext
+from folkmoot.core.state.journal import EVICTED, REVOKED
 from folkmoot.core.state.machine import Machine, command, frees, operates, query
 from folkmoot.core.state.policy import ACTIONS, CLIENT, QUOTAS, Policy, Rule, Token
 from folkmoot.core.state.sessions import Session, SessionTable
@@ -141,6 +142,20 @@ class PolicyCommands(Machine):
             context.audit("token revoked", ids=ids)
         return ids
 
+    @command
+    @frees
+    @operates
+    def end_session(self, context: EntryContext, session_id: int) -> bool:
+        """End another session, early as above; False where there is none with that id."""
+        if session_id == context.session:
+            raise BadCommand(f"session {session_id} is the one that asks: close it instead")
+        session = self._sessions.get(session_id)
+        if session is not None:
+            context.audit("admin", operation="end_session", arguments=[session_id])
+            context.revoked.append((session, EVICTED))
+            context.unsettled = True
+        return session is not None
+
     @query
     @operates
     def show_policy(self, context: ReadContext) -> dict[str, Any]:
@@ -171,7 +186,9 @@ class PolicyCommands(Machine):
         if (new.is_on, new.rules) != (old.is_on, old.rules):
             for who, sessions in sorted(self._sessions.by_identity.items()):
                 if old.rights_of(who).rules != new.rights_of(who).rules:
-                    context.revoked += [one for one in sessions if _relies(one, old, new)]
+                    context.revoked += [
+                        (one, REVOKED) for one in sessions if _relies(one, old, new)
+                    ]
             context.unsettled = True
 
 

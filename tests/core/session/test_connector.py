@@ -707,10 +707,12 @@ def test_who_closes_in_a_hurry_on_the_way_to_the_leader_closes_there(closes_firs
     client = ready()
     follow(client)
     client.trial_welcomed()
-    steps = [client.trial_serves, lambda: client.core.close(client.now, hurried=True)]
-    for step in reversed(steps) if closes_first else steps:
-        step()
-        client.turn()
+    if not closes_first:
+        client.trial_serves()
+    client.core.close(client.now, hurried=True)
+    client.turn()
+    if closes_first:
+        client.trial_serves()
     assert client.state_names == ["connected"]
     client.session()
     assert client.frames(FrameType.CLOSE_SESSION) == [(7,)] * (1 + closes_first)

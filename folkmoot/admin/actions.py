@@ -1,0 +1,67 @@
+"""What can be done on the page. Each action returns a sentence, and has the rights of who asks.
+
+An action names the very grant that the operator has seen: while the page asks whether it is meant,
+the lock may pass to another.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import anyio
+
+from folkmoot.admin.page_data import Parameters
+from folkmoot.admin.questions import Conversation
+from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unavailable
+
+TRANSFER_TIMEOUT_S = 3.0
+
+
+async def break_lock(talk: Conversation, given: Parameters) -> str:
+    """Take a lock from the holder of a token."""
+    await _do(talk, given.number("id"), "break_lock", given.number("token"))
+    return "The lock was taken from its holder."
+
+
+async def evict(talk: Conversation, given: Parameters) -> str:
+    """End what is held of a semaphore or read-write lock under a token, or a candidacy."""
+    await _do(talk, given.number("id"), "evict", given.number("claim"))
+    return "It was evicted."
+
+
+async def elect(talk: Conversation, given: Parameters) -> str:
+    """Have the leader of an election hand over to a candidate."""
+    await _do(talk, given.number("id"), "transfer", given.number("claim"))
+    return "The leader was asked to end its work and hand over."
+
+
+async def end_session(talk: Conversation, given: Parameters) -> str:
+    """End a session."""
+    await _do(talk, DIRECTORY, "end_session", given.number("id"))
+    return "The session has ended. What it held passes on when its timeout is over."
+
+
+async def transfer_leader(talk: Conversation, given: Parameters) -> str:
+    """Have a member lead the cluster, and wait until it does."""
+    wanted = given.number("id")
+    await talk.ask("request_transfer", wanted)
+    with anyio.move_on_after(TRANSFER_TIMEOUT_S):
+        while talk.server.replica.raft.leader != wanted:  # noqa: ASYNC110 - there is no event
+            await anyio.sleep(0.05)
+        return f"Member {wanted} leads."
+    raise Unavailable(
+        f"member {wanted} does not lead yet: it may be behind, or leadership has just been moved. "
+        "Try again in a few seconds"
+    )
+
+
+ACTIONS = break_lock, evict, elect, end_session, transfer_leader
+"""Each is at /do/NAME."""
+
+
+async def _do(talk: Conversation, resource: int, command: str, which: int) -> None:
+    with suppress(NotHeld, ResourceDeleted):
+        if await talk.command(resource, command, which):
+            return
+    raise ConditionFailed("that has ended meanwhile: nothing was changed")

@@ -1,0 +1,259 @@
+"""What the page shows: a function for each view, which asks with the rights of who looks.
+
+No key, value or message of a resource is among it. The shapes are the page's own, and may change.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from itertools import islice, zip_longest
+from typing import Any
+from urllib.parse import parse_qsl, urlsplit
+
+import anyio
+import attrs
+
+from folkmoot.admin.questions import Conversation
+from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.errors import (
+    BadCommand,
+    CommandError,
+    ConnectionLost,
+    FolkmootError,
+    ResourceDeleted,
+    UsageError,
+)
+from folkmoot.core.replica.session_listing import OWNERS_MAX
+from folkmoot.core.replica.timings import SLOT_S, SLOTS
+from folkmoot.core.server.joining import ask_server
+from folkmoot.core.server.server import Server
+from folkmoot.explanation import explanation
+from folkmoot.transport.address import format_address, parse_address
+from folkmoot.views.holders import KINDS, lock_of
+from folkmoot.views.members import MemberView, merge
+from folkmoot.views.problems import MEASURES, problems_of
+
+RESOURCES_MAX = 50
+"""In one listing."""
+PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
+"""Holders of one resource that are named; as many who wait."""
+FACTS_MAX = 16
+MEMBER_TIMEOUT_S = 0.7
+FRESH_S = 0.5
+"""So long the other members' answers serve all who look."""
+_IDLE = [0.0, 0.0, 0.0]
+_NO_FACTS = frozenset({"time", "value", "low", "high"})
+_WAITED_FOR = frozenset({"latch", "barrier", "double_barrier", "counter"})
+
+Answer = Mapping[str, Any] | FolkmootError
+
+
+class Parameters:
+    """What stands behind the question mark of a request."""
+
+    def __init__(self, query: bytes) -> None:
+        self._given = dict(parse_qsl(query.decode(errors="replace")))
+
+    def text(self, name: str) -> str:
+        """Return one of them; empty where it is missing."""
+        return self._given.get(name, "")
+
+    def number(self, name: str, default: str = "") -> int:
+        """Return a whole number. Raises UsageError."""
+        text = self._given.get(name, default)
+        if not (text.isdecimal() and len(text) < 19):
+            raise UsageError(f"{name} is {text[:40]!r}: a number is needed")
+        return int(text)
+
+
+class Members:
+    """Asks all members how they are, so that each server's page shows the whole cluster."""
+
+    def __init__(self) -> None:
+        self._answers: dict[str, Answer] = {}
+        self._asked_at = -math.inf
+        self._histories: dict[int, list[list[float]]] = {}
+        self._asking = anyio.Lock()
+
+    async def look(self, talk: Conversation) -> dict[str, object]:
+        """Return the cluster at a glance."""
+        own = await talk.ask("history")  # first: who is refused makes no other server work
+        async with self._asking:
+            if anyio.current_time() > self._asked_at + FRESH_S:
+                # All of about one moment, or the older ones would seem to lag.
+                self._answers = {**await _ask_others(talk.server, own), "": own}
+                self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
+        # These depend on the rights of who looks.
+        seen = {key: own[key] for key in ("sessions", "resources", "broken")}
+        answers = [
+            (address, {**one, **seen} if isinstance(one, Mapping) else one)
+            for address, one in self._answers.items()
+        ]
+        view = merge(own["members"], answers)
+        return view.as_data() | {
+            "here": own["node_id"],
+            "is_stale": own["leader"] is None,
+            "members": [_member(one) for one in view.members],
+            "problems": [[state.name, *texts] for state, *texts in problems_of(view, MEASURES)],
+            "history": _history(list(self._histories.values())),
+            "slot_s": SLOT_S,
+            "slots": SLOTS,
+        }
+
+    def _remember(self, members: list[int], now: float) -> None:
+        """Keep what each has told of its writes: the chart outlives a leader that dies."""
+        passed = int(now // SLOT_S - max(self._asked_at, now - SLOTS * SLOT_S) // SLOT_S)
+        told = {
+            one["node_id"]: one["history"]
+            for one in self._answers.values()
+            if isinstance(one, Mapping)
+        }
+        older = {at: [_IDLE] * passed + slots for at, slots in self._histories.items() if slots}
+        self._histories, self._asked_at = {}, now
+        for member in members:
+            fresh = told.get(member, [])
+            self._histories[member] = fresh + older.get(member, [])[len(fresh) : SLOTS]
+
+
+async def _ask_others(server: Server, own: Mapping[str, Any]) -> dict[str, Answer]:
+    answers: dict[str, Answer] = {}
+
+    async def ask(address: str) -> None:
+        answers[address] = ConnectionLost(f"no answer within {MEMBER_TIMEOUT_S:g} s")
+        with anyio.move_on_after(MEMBER_TIMEOUT_S):
+            try:
+                said = await ask_server(
+                    server.transport, address, ["history"], server.replica.cluster_id
+                )
+                answers[address] = said.result
+            except FolkmootError as error:
+                answers[address] = error
+
+    async with anyio.create_task_group() as tasks:
+        for member in own["members"]:
+            if member["node_id"] != own["node_id"]:
+                tasks.start_soon(ask, member["client_address"])
+    return answers
+
+
+def _member(member: MemberView) -> dict[str, object]:
+    page = urlsplit(member.status["admin_url"] if member.status else "")
+    if page.hostname in ("0.0.0.0", "::"):  # noqa: S104 - no browser can go there
+        host, _ = parse_address(member.client_address)
+        page = page._replace(netloc=format_address(host, page.port or 0))
+    return member.row() | {
+        "page": page.geturl(),
+        "data_bytes": sum(member.storage.get(key, 0) for key in ("size_bytes", "snapshot_bytes")),
+        "sync_ms": member.storage.get("sync_ewma_ms"),
+    }
+
+
+def _history(histories: list[list[list[float]]]) -> list[list[float]]:
+    """Return for each slot all writes a second, and the times of the server that had most."""
+    return [
+        [sum(one[0] for one in slots) / SLOT_S, *max(slots)[1:]]
+        for slots in zip_longest(*histories, fillvalue=_IDLE)
+    ]
+
+
+async def resources(talk: Conversation, given: Parameters) -> object:
+    """List resources by name."""
+    rows = await talk.read(
+        DIRECTORY, "list", given.text("search"), given.text("after"), RESOURCES_MAX + 1
+    )
+    found = [await _described(talk, row, PARTIES_IN_LISTING) for row in rows[:RESOURCES_MAX]]
+    return {"rows": found, "next": found[-1]["name"] if len(rows) > RESOURCES_MAX else None}
+
+
+async def resource(talk: Conversation, given: Parameters) -> object:
+    """Tell all about one name, also if nothing has it any more."""
+    name = given.text("name")
+    told = explanation(name, await talk.ask("explain", name))
+    row = await talk.read(DIRECTORY, "find", name)
+    return {
+        "resource": row and await _described(talk, row, PARTIES_MAX),
+        "known_since": told.since,
+        "happenings": [attrs.asdict(one) for one in reversed(told.happenings)],
+    }
+
+
+async def sessions(talk: Conversation, given: Parameters) -> object:
+    """List sessions by id, with the first things that each owns."""
+    rows = await talk.ask("owners", given.number("after", "0"), given.text("search"), OWNERS_MAX)
+    return {"rows": rows, "next": rows[-1]["session_id"] if len(rows) == OWNERS_MAX else None}
+
+
+async def session(talk: Conversation, given: Parameters) -> object:
+    """Tell all about one session; None if it has ended."""
+    wanted = given.number("id")
+    rows = await talk.ask("owners", wanted - 1, "", 1)
+    return rows[0] if rows and rows[0]["session_id"] == wanted else None
+
+
+VIEWS = resources, resource, sessions, session
+"""Each is at /page/NAME."""
+
+
+async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str, Any]:
+    """Ask one resource about itself. One at a time, so that the server works in between."""
+    name, number, kind, _, _, opened, *broken = row
+    found = {
+        "name": name,
+        "id": number,
+        "type": kind,
+        "sessions": opened,
+        "trouble": "".join(broken),
+    }
+    found |= {"holders": [], "holding": 0, "waiters": [], "waiting": 0, "facts": {}}
+    answer = None
+    try:
+        with suppress(BadCommand, ResourceDeleted):  # a machine need not describe itself
+            answer = await talk.read(number, "describe")
+    except CommandError as error:
+        found["trouble"] = str(error)
+    if not isinstance(answer, dict):
+        return found
+    numbers = ((str(key)[:40], value) for key, value in answer.items() if type(value) is int)
+    facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _NO_FACTS}
+    found["waiting"] = facts.pop("waiting", 0)
+    return found | {"facts": facts} | _parties(kind, answer, _log_time(talk.server), most)
+
+
+def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[str, object]:
+    """Say who holds and who waits. Only the answers of built-in machines are understood."""
+    first = {
+        key: one[:most] if isinstance(one, list) and key != "leader" else one
+        for key, one in answer.items()
+    }
+    if kind in KINDS:
+        lock = attrs.asdict(lock_of("", kind, first | {"time": now_ms}))
+        return {
+            "holders": lock["holders"],
+            "holding": answer.get("holding", len(lock["holders"])),
+            "waiters": lock["waiters"],
+            "facts": {"permits": answer["size"], "taken": answer["held"]}
+            if kind == "semaphore"
+            else {},
+        }
+    if kind in _WAITED_FOR:  # a counter says for how long, the others since when
+        waiters = [
+            {
+                "session": session,
+                "client": client,
+                "seconds": (ms if kind == "counter" else now_ms - ms) / 1000,
+            }
+            for session, client, *_, ms in first["waiters"]
+        ]
+        return {"waiters": waiters}
+    if kind == "queue":
+        workers = [{"session": one, "client": client} for one, client, _ in first["delivered_to"]]
+        return {"holders": workers, "holding": answer["delivered"]}
+    return {}
+
+
+def _log_time(server: Server) -> int:
+    """Return about what the log's time is now: it moves on only with entries."""
+    state = server.replica.multiplexer
+    return state.time + max(int(1000 * server.unix_clock()) - state.journal.unix(state.time), 0)

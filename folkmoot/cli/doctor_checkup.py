@@ -1,0 +1,104 @@
+"""One checkup, for `folkmoot doctor` and `debug`: this machine, the cluster, and each member."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import anyio
+import attrs
+
+from folkmoot.cli import doctor_host
+from folkmoot.cli.members import ask, look
+from folkmoot.cli.options import Options
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import ConnectionLost, FolkmootError
+from folkmoot.transport.credentials import credentials_in
+from folkmoot.url import addresses_of
+from folkmoot.views import diagnosis
+from folkmoot.views.diagnosis import Finding, judged
+from folkmoot.views.members import ClusterView, MemberView
+from folkmoot.views.problems import MEASURES, State, problems_of
+
+HERE, CLUSTER = "this machine", "the cluster"
+_unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
+
+
+@attrs.define
+class Checkup:
+    """What was found, by what it is about; and what the members have said."""
+
+    findings: dict[str, list[Finding]] = attrs.field(factory=lambda: {HERE: [], CLUSTER: []})
+    reports: dict[int, Mapping[str, Any]] = attrs.field(factory=dict)
+    view: ClusterView | None = None
+
+    @property
+    def rows(self) -> list[dict[str, str]]:
+        """The findings in their stable shape."""
+        return [
+            {"about": about, **one._asdict(), "state": one.state.name}
+            for about, some in self.findings.items()
+            for one in some
+        ]
+
+    def run(self, options: Options, server: NodeConfig | None) -> None:
+        """Examine the cluster; and this machine, if it is that of a `server`."""
+        try:
+            anyio.run(self._ask, _addresses(options, server), min(options.timeout, 2.0))
+        except FolkmootError as error:
+            is_early = server is not None and isinstance(error, ConnectionLost)
+            text = f"not started yet? {error}" if is_early else str(error)
+            advice = (
+                "Check --url and FOLKMOOT_TLS_DIRECTORY. To examine a server, give its options."
+            )
+            self.findings[CLUSTER].append(judged("servers", text, advice, fails=not is_early))
+        if server is not None:
+            up = [one.peer_address for one in self.view.members if one.status] if self.view else []
+            is_running = server.member().peer_address in up
+            self.findings[HERE] += doctor_host.examine(server, is_running=is_running)
+            if server.members and self.view is None:
+                self.findings[CLUSTER].append(diagnosis.of_voters(len(server.members)))
+        elif self.view is not None and (own := credentials_in(options.load().client.tls)):
+            self.findings[HERE].append(diagnosis.of_certificate(own.current().ends_at - _unix_s()))
+
+    async def _ask(self, addresses: list[str], timeout_s: float) -> None:
+        asked_s = _unix_s()
+        self.view = view = await look(addresses, timeout_s=timeout_s)
+        answered_s = _unix_s()
+        for member in view.members:
+            if member.status is not None:
+                clock = diagnosis.of_clock(member.status["unix_s"], asked_s, answered_s)
+                more = await self._ask_member(member, timeout_s)
+                self.findings[f"member {member.node_id}"] = [clock, *more]
+        self.findings[CLUSTER] += self._of_cluster(view)
+
+    async def _ask_member(self, member: MemberView, timeout_s: float) -> list[Finding]:
+        try:
+            report = await ask(member.client_address, "report", timeout_s=timeout_s)
+        except FolkmootError as error:
+            self.reports[member.node_id] = member.status or {}
+            advice = "It tells more to an administrator, once it has had a leader."
+            return [Finding(State.UNKNOWN, "its machine", str(error), advice)]
+        self.reports[member.node_id] = report
+        return list(diagnosis.of_report(report))
+
+    def _of_cluster(self, view: ClusterView) -> Iterator[Finding]:
+        problems = problems_of(view, MEASURES)
+        yield from (Finding(state, "health", text, advice) for state, text, advice in problems)
+        if not problems:
+            yield Finding(State.OK, "health", "all members serve; disks and certificates last")
+        yield diagnosis.of_voters(sum(one.voter for one in view.members))
+        if versions := {at: one["version"] for at, one in self.reports.items()}:
+            yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
+        rafts = {at: one["settings"]["raft"] for at, one in self.reports.items() if "host" in one}
+        if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
+            advice = "Give all the same raft.election_timeout_s: leases rely on it."
+            yield diagnosis.of_agreement("election timeout", timeouts, advice)
+
+
+def _addresses(options: Options, server: NodeConfig | None) -> list[str]:
+    if server is None:
+        return list(addresses_of(options.url))
+    listed = [one.client_address for one in server.members or [server.member()]]
+    return [*listed, *(one.strip() for one in server.join.addresses.split(",") if one)]

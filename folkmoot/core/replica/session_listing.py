@@ -1,0 +1,86 @@
+"""Operators' questions about sessions: which there are, and what each one owns.
+
+Pure: no I/O, no clock, no randomness. Driven by `core/replica/status.py`.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Annotated
+
+from folkmoot.core.state.machine import operates
+from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.signature import INDEX_MAX, Between
+
+if TYPE_CHECKING:
+    from folkmoot.core.replica.replica import Replica
+
+SESSIONS_MAX = 1000
+"""Sessions in one answer."""
+OWNERS_MAX = 50
+"""The same, with what they own."""
+ASKED_MAX, LISTED_MAX = 5000, 200
+"""Resources that are asked for one answer, and that are listed in it, of all its sessions."""
+_WORDS_MAX = 8
+
+
+@operates
+def sessions(
+    replica: Replica, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
+) -> list[dict[str, object]]:
+    """The first open sessions by id, at most SESSIONS_MAX."""
+    state = replica.multiplexer
+    return [_row(one, state.time) for one in islice(state.sessions, min(limit, SESSIONS_MAX))]
+
+
+@operates
+def owners(
+    replica: Replica,
+    now: float,
+    after: int,
+    search: str,
+    limit: Annotated[int, Between(1, OWNERS_MAX)],
+) -> list[dict[str, object]]:
+    """The sessions behind an id whose names have `search` in them, with what they own."""
+    state = replica.multiplexer
+    matching = (one for one in state.sessions if one.id > after and search in one.client_name)
+    found = list(islice(matching, limit))
+    replica.clients.backlog.work += len(state.sessions) // 100 + ASKED_MAX // 10
+    return [_row(one, state.time) | _property(one, len(found)) for one in found]
+
+
+def _row(session: Session, time: int) -> dict[str, object]:
+    return {
+        "session_id": session.id,
+        "name": session.client_name,
+        "origin": session.origin,
+        "identity": session.identity,
+        "timeout_ms": session.timeout_ms,
+        "silent_ms": max(time - session.last_seen, 0),
+        "pending_events": session.events.count,
+        "open_resources": len(session.opened),
+    }
+
+
+def _property(session: Session, sharing: int) -> dict[str, object]:
+    """Say what a session owns, within its share of the limits of an answer."""
+    asked, listed = ASKED_MAX // sharing, LISTED_MAX // sharing
+    owns = [
+        {"name": resource.name, "type": resource.type_name, "counts": counts}
+        for resource in islice(session.opened.values(), asked)
+        if (counts := _counts(resource, session.id))
+    ]
+    return {"owns": owns[:listed], "is_cut": len(session.opened) > asked or len(owns) > listed}
+
+
+def _counts(resource: Resource, session: int) -> dict[str, int]:
+    machine = resource.machine
+    try:
+        found = {**machine.owned_by(session), "watches": machine.watches_of(session)}
+        some = islice(found.items(), _WORDS_MAX)
+        return {f"{word!a}"[1:-1][:32]: int(n) for word, n in some if 0 < n <= INDEX_MAX}
+    except KeyboardInterrupt:
+        raise
+    except BaseException:  # noqa: BLE001 - a user's machine must not stop the server here
+        return {}

@@ -1,0 +1,125 @@
+"""How long the operations of a server's own clients take, and where the time of a slow one went.
+
+Pure: no I/O, no clock, no randomness.
+
+No operation is followed on its way: that would cost each one something. Instead the server notes
+each DELAY, a stretch of time in which it could not go on, and a slow operation is explained by the
+delays that fall into its life.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate
+
+BOUNDS_S = tuple(0.0001 * 2 ** (step / 3) for step in range(55))
+"""Writes are counted by how long they took: upper bounds of the classes, the last one has none."""
+SLOT_S, SLOTS = 2, 150
+"""The last minutes are remembered in so many pieces."""
+DELAY_MIN_S = 0.005
+DELAYS_MAX = 512
+REPORT_INTERVAL_S = 5.0
+"""One slow operation is reported in so long; the others are counted."""
+
+
+class Delay(enum.Enum):
+    """Why a server could not go on. Time in which several hold counts for the first."""
+
+    HELD_UP = "with this process stopped or its event loop busy"
+    NO_LEADER = "without a leader"
+    APPLYING = "applying commands"
+    ANSWERING = "answering reads"
+    DISK = "writing to this server's disk"
+
+
+Slot = tuple[int, float, float]
+"""How many writes, and how many ms half of them and 99% of them took at most."""
+
+
+class Timings:
+    """The times of one server since its start."""
+
+    def __init__(self, slow_s: float = math.inf) -> None:
+        self.slow_s = slow_s or math.inf
+        self.report: Callable[[str], None] = lambda text: None
+        self.writes = [0] * (len(BOUNDS_S) + 1)
+        """How many there were in each class of BOUNDS_S."""
+        self.writes_s = 0.0
+        self.slow = 0
+        self._delays: deque[tuple[Delay, float, float]] = deque(maxlen=DELAYS_MAX)
+        self._slots: deque[Slot] = deque(maxlen=SLOTS)
+        self._slot_ends_at = -math.inf
+        self._writes_before = list(self.writes)
+        self._report_at = -math.inf
+        self._reported = 0
+
+    def delayed(self, delay: Delay, began: float, ended: float) -> None:
+        """Note a delay, if it is worth it."""
+        if ended - began >= DELAY_MIN_S:
+            self._delays.append((delay, began, ended))
+
+    def written(self, session: int, count: int, arrived: float, now: float) -> None:
+        """Count writes that came in one frame, and are applied now."""
+        if now >= self._slot_ends_at:
+            self._end_slots(now)
+        took_s = now - arrived
+        self.writes[bisect_left(BOUNDS_S, took_s)] += count
+        self.writes_s += count * took_s
+        if took_s >= self.slow_s:
+            self.was_slow("write", session, arrived, now)
+
+    def was_slow(self, what: str, session: int, arrived: float, now: float) -> None:
+        """Count a slow operation, and report it unless one has just been."""
+        self.slow += 1
+        if now < self._report_at:
+            return
+        others = self.slow - self._reported - 1
+        self._report_at, self._reported = now + REPORT_INTERVAL_S, self.slow
+        shares = sorted(self._shares(arrived, now), reverse=True)
+        where = ", ".join(f"{1000 * s:.0f} ms {why}" for s, why in shares if s >= 0.0005)
+        whose = f" of session {session}" if session else ""
+        more = f" (and {others} more were slow since the last such line)" if others else ""
+        self.report(f"slow {what}{whose} took {1000 * (now - arrived):.0f} ms: {where}{more}")
+
+    def history(self, now: float) -> list[Slot]:
+        """Return the slots that are over, the newest first."""
+        self._end_slots(now)
+        return list(reversed(self._slots))
+
+    def _shares(self, began: float, ended: float) -> Iterable[tuple[float, str]]:
+        spans: list[tuple[float, float]] = []
+        explained_s = 0.0
+        for delay in Delay:
+            spans += [(start, end) for kind, start, end in self._delays if kind is delay]
+            before_s, explained_s = explained_s, _covered_s(spans, began, ended)
+            yield explained_s - before_s, delay.value
+        yield ended - began - explained_s, "waiting for other members or behind other operations"
+
+    def _end_slots(self, now: float) -> None:
+        if now < self._slot_ends_at:
+            return
+        if self._slot_ends_at > -math.inf:
+            counts = [new - old for new, old in zip(self.writes, self._writes_before, strict=True)]
+            self._slots.append((sum(counts), _within_ms(counts, 0.5), _within_ms(counts, 0.99)))
+            idle = int(now - self._slot_ends_at) // SLOT_S
+            self._slots.extend([(0, 0.0, 0.0)] * min(idle, SLOTS))
+        self._writes_before = list(self.writes)
+        self._slot_ends_at = (now // SLOT_S + 1) * SLOT_S
+
+
+def _within_ms(counts: Sequence[int], share: float) -> float:
+    at = bisect_left(list(accumulate(counts)), share * sum(counts))
+    return round(1000 * BOUNDS_S[min(at, len(BOUNDS_S) - 1)], 2) if any(counts) else 0.0
+
+
+def _covered_s(spans: Iterable[tuple[float, float]], began: float, ended: float) -> float:
+    """Return how much of a stretch of time lies in at least one of the spans."""
+    covered_s, reached = 0.0, began
+    for start, end in sorted(spans):
+        covered_s += max(min(end, ended) - max(start, reached), 0)
+        reached = max(reached, end)
+    return covered_s

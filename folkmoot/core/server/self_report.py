@@ -1,0 +1,108 @@
+"""What a server tells of its machine, settings and recent past, for `folkmoot doctor` and `debug`.
+
+It is made to be sent to strangers: no value, key or secret may get into it. So it is no copy of the
+log, which has whatever the errors of users' machines say.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import ssl
+import sys
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache
+from importlib import metadata
+from pathlib import Path
+from traceback import walk_tb
+from typing import Any
+
+import attrs
+
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.server.free_memory import FreeMemory
+from folkmoot.core.trace import TraceEvent
+
+EVENTS_MAX, EVENT_CHARACTERS_MAX = 500, 1000
+_PACKAGES = "anyio", "attrs", "cryptography", "msgpack", "trio", "uvloop"
+
+
+class RecentEvents:
+    """The last things that have happened to a server, with their Unix times."""
+
+    def __init__(self, unix_clock: Callable[[], float]) -> None:
+        self.events: deque[tuple[float, str]] = deque(maxlen=EVENTS_MAX)
+        self._unix_clock = unix_clock
+
+    def add(self, text: str) -> None:
+        """Remember a sentence of the server's own."""
+        self.events.append((self._unix_clock(), _encodable(text[:EVENT_CHARACTERS_MAX])))
+
+    def trace(self, event: TraceEvent) -> None:
+        """Remember an event; of a machine's error only its type, and where it was raised."""
+        cause = getattr(event, "cause", None)
+        if isinstance(cause, BaseException):
+            places = [
+                f"{at.f_code.co_qualname}:{line}" for at, line in walk_tb(cause.__traceback__)
+            ]
+            self.add(f"{type(event).__name__}: {type(cause).__name__} in {' > '.join(places)}")
+        else:
+            self.add(str(event))
+
+
+def settings_of(config: NodeConfig) -> dict[str, Any]:
+    """Return all settings but the secret ones."""
+    return attrs.asdict(
+        config,
+        filter=lambda field, _: bool(field.repr),
+        value_serializer=lambda _, __, one: (
+            _encodable(str(one)) if isinstance(one, str | os.PathLike) else one
+        ),
+    )
+
+
+def host_facts() -> dict[str, Any]:
+    """Return what this process runs on. What the system does not tell is None."""
+    return {
+        "system": f"{platform.system()} {platform.release()} {platform.machine()}",
+        "python": f"{sys.implementation.name} {platform.python_version()}",
+        "openssl": ssl.OPENSSL_VERSION,
+        "packages": _versions(),
+        "cores": os.cpu_count(),
+        "load": os.getloadavg()[0] if hasattr(os, "getloadavg") else None,
+        "memory_free_bytes": FreeMemory(0)(),
+        "resident_bytes": _bytes_in("/proc/self/status", "VmRSS"),
+        "swapped_bytes": _bytes_in("/proc/self/status", "VmSwap"),
+        "swap_bytes": _bytes_in("/proc/meminfo", "SwapTotal"),
+        "may_swap": _may_swap(),
+    }
+
+
+def _may_swap() -> bool:
+    """False where its control group forbids it, as systemd's MemorySwapMax=0 does."""
+    with suppress(OSError, ValueError):
+        group = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
+        return Path("/sys/fs/cgroup", group, "memory.swap.max").read_text().strip() != "0"
+    return True
+
+
+@cache
+def _versions() -> dict[str, str]:
+    found = {}
+    for name in _PACKAGES:
+        with suppress(metadata.PackageNotFoundError):
+            found[name] = metadata.version(name)
+    return found
+
+
+def _bytes_in(file: str, name: str) -> int | None:
+    with suppress(OSError, ValueError, IndexError):
+        return int(Path(file).read_text().partition(f"{name}:")[2].split()[0]) << 10
+    return None
+
+
+def _encodable(text: str) -> str:
+    """A path may have bytes that are no UTF-8."""
+    return text.encode(errors="backslashreplace").decode()

@@ -1,0 +1,1 @@
+"""What servers answer, put together for people: the command line and the page say the same."""

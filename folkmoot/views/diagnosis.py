@@ -1,0 +1,147 @@
+"""What `folkmoot doctor` makes of facts: a finding for each, with what to do about it.
+
+The same rules serve this machine, and what running servers say of theirs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from folkmoot.views.problems import MEASURES, State
+from folkmoot.views.units import size
+
+SYNC_MAX_MS = 25.0
+CLOCK_OFFSET_MAX_S = 2.0
+MEMORY_MIN_BYTES = 256 << 20
+ROOM_MIN_BYTES = 500_000_000
+_FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
+_REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3", "fuse.sshfs"})
+
+
+class Finding(NamedTuple):
+    """How one thing is."""
+
+    state: State
+    topic: str
+    text: str
+    advice: str = ""
+
+
+def judged(
+    topic: str, text: str, advice: str, *, warns: bool = False, fails: bool = False
+) -> Finding:
+    """Return a finding, which has its advice only where something is wrong."""
+    state = State.CRITICAL if fails else State.WARNING if warns else State.OK
+    return Finding(state, topic, text, advice if state else "")
+
+
+def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
+    """Yield the settings that are allowed, and risky."""
+    storage, tls = settings["storage"], settings["tls"]
+    if not storage["fsync"]:
+        text = "storage.fsync is off: a power cut loses acknowledged writes"
+        yield judged("settings", text, "Remove that setting.", fails=True)
+    if not storage["reserve_bytes"]:
+        text = "storage.reserve_bytes is 0: a full disk stops the server"
+        yield judged("settings", text, "Remove that setting.", warns=True)
+    if tls["insecure"] and not tls["directory"]:
+        text = "tls.insecure: whoever reaches the ports may do everything"
+        yield judged("settings", text, "Make certificates: `folkmoot certs --help`.", warns=True)
+
+
+def of_voters(count: int) -> Finding:
+    """Judge how many members vote."""
+    text = f"{count}, of which {(count - 1) // 2} may fail"
+    return judged("voters", text, "Run three or five.", warns=count < 3 or count % 2 == 0)
+
+
+def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
+    """Judge a machine, by `host_facts`."""
+    uvloop, free, swap = (
+        host["packages"].get("uvloop"),
+        host["memory_free_bytes"],
+        host["swap_bytes"],
+    )
+    loop = f"uvloop {uvloop}" if uvloop else "no uvloop (the extra `fast`)"
+    yield Finding(State.OK, "versions", f"{host['python']}, {loop}, {host['system']}")
+    if free is not None:
+        advice = "Give it more: all data is in memory, and writes are refused when that is full."
+        yield judged("memory", f"{size(max(free, 0))} free", advice, warns=free < MEMORY_MIN_BYTES)
+    if swap is not None:
+        text = (
+            f"{size(swap)}, with {size(host['swapped_bytes'])} of this process" if swap else "none"
+        )
+        advice = "A server that is swapped out misses heartbeats: MemorySwapMax=0, or swapoff."
+        yield judged("swap", text, advice, warns=swap > 0 and host["may_swap"])
+
+
+def of_descriptors(room: int, wanted: int) -> Finding:
+    """Judge for how many clients there are file descriptors."""
+    text = f"enough for {min(room, wanted):,} of {wanted:,} clients"
+    advice = f"Raise the hard limit (`ulimit -Hn`, LimitNOFILE) to {wanted + 1000} or more."
+    return judged("descriptors", text, advice, warns=room < wanted)
+
+
+def of_space(free_bytes: int, reserve_bytes: int) -> Finding:
+    """Judge the room on a disk."""
+    text = f"{size(free_bytes)} free, with a reserve of {size(reserve_bytes)}"
+    advice = "Free some space or enlarge it: below its reserve a leader refuses writes."
+    room = free_bytes - reserve_bytes
+    return judged("disk space", text, advice, warns=room < ROOM_MIN_BYTES, fails=room < 0)
+
+
+def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Finding:
+    """Judge how long a disk takes to make a write durable."""
+    text = f"a sync takes {usual_ms:.1f} ms"
+    text += f", at worst {worst_ms:.1f}" if worst_ms > usual_ms else ""
+    advice = "Each write waits for one: use a local SSD that nothing else keeps busy."
+    limit_ms = 1000 * election_timeout_s / 2
+    is_slow = usual_ms > SYNC_MAX_MS or worst_ms > limit_ms
+    return judged("disk speed", text, advice, warns=is_slow, fails=usual_ms > limit_ms)
+
+
+def of_file_system(kind: str) -> Finding:
+    """Judge what the data directory lies on."""
+    why = (
+        "Its files go with the machine or container" if kind in _FORGETFUL else "It may lose locks"
+    )
+    advice = f"{why}: put data_dir on a local disk or a block volume."
+    return judged("file system", kind, advice, warns=kind in _FORGETFUL | _REMOTE)
+
+
+def of_certificate(left_s: float) -> Finding:
+    """Judge when a certificate ends, or its authority."""
+    days, limits = int(left_s / 86_400), MEASURES["certificate"].limits
+    return judged(
+        "certificate",
+        f"it and its authority last {days} more days",
+        "`folkmoot certs show` says which ends first. Issue it again; no restart is needed.",
+        warns=days <= limits[State.WARNING],
+        fails=days <= limits[State.CRITICAL],
+    )
+
+
+def of_clock(server_s: float, asked_s: float, answered_s: float) -> Finding:
+    """Judge a server's time of day, which it has told between two times of this machine."""
+    off_s = max(server_s - answered_s, asked_s - server_s, 0)
+    advice = "Run NTP on both: certificates, tokens and schedules go by the time of day."
+    text = f"{off_s:.1f} s off this machine's"
+    return judged("clock", text, advice, warns=off_s > CLOCK_OFFSET_MAX_S)
+
+
+def of_agreement(topic: str, by_member: Mapping[int, object], advice: str) -> Finding:
+    """Judge what should be the same on all members."""
+    values = {*by_member.values()}
+    each = ", ".join(f"{value} on member {node_id}" for node_id, value in by_member.items())
+    text = each if len(values) > 1 else f"{next(iter(values))} on all that answer"
+    return judged(topic, text, advice, warns=len(values) > 1)
+
+
+def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
+    """Judge what a running server says of itself to an administrator."""
+    settings, sync_ms = report["settings"], report["storage"]["sync_ewma_ms"]
+    yield from of_settings(settings)
+    yield from of_host(report["host"])
+    yield of_descriptors(report["connections_max"], settings["limits"]["connections_max"])
+    yield of_syncs(sync_ms, sync_ms, settings["raft"]["election_timeout_s"])

@@ -1,0 +1,64 @@
+"""Who holds a lock, or what is like one, and who waits for it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election", "schedule"})
+
+
+@attrs.frozen
+class Party:
+    """Who holds something, or waits for it."""
+
+    client: str
+    session: int
+    seconds: float
+    """For so long."""
+    token: int = 0
+    candidate: int = 0
+    """Its number in an election."""
+
+    def __str__(self) -> str:
+        """Name the client."""
+        return f"{self.client or 'a client'} (session {self.session})"
+
+
+@attrs.frozen
+class Lock:
+    """A lock, or what is like one."""
+
+    name: str
+    type: str
+    holders: list[Party]
+    waiting: int
+    waiters: list[Party]
+    """The first of them."""
+
+
+def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:
+    """Read what a machine says of itself. Times are log time in ms."""
+    now = answer["time"]
+
+    def party(client: str, session: int, since: int, token: int, candidate: int = 0) -> Party:
+        return Party(client, session, max(0, now - since) / 1000, token, candidate)
+
+    if type_name == "election":
+        leader = answer["leader"]
+        reigns = [] if leader is None else [leader]
+        holders = [
+            party(client, session, since, token, number)
+            for token, _, since, session, client, number in reigns
+        ]
+        waiters = [
+            party(client, session, since, 0, number)
+            for number, _, _, since, session, client in answer["candidates"]
+        ]
+    else:
+        holders, waiters = [
+            [party(client, session, since, token) for token, session, client, since, *_ in some]
+            for some in (answer["holders"], answer["waiters"])
+        ]
+    return Lock(name, type_name, holders, answer["waiting"], waiters)

@@ -1,0 +1,287 @@
+"""A cluster as its members describe it, each for itself. One that is down is part of the answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.views.units import size
+
+LAG_MAX = 1000
+"""A member that is so many entries behind could not take another's place yet."""
+
+
+@attrs.frozen
+class MemberView:
+    """One member: what it says of itself, or why it does not."""
+
+    node_id: int
+    client_address: str
+    peer_address: str
+    voter: bool
+    will_vote: bool
+    """It is no voter yet, and becomes one once it has caught up."""
+    priority: int
+    """Leadership goes to the highest one."""
+    zone: str
+    status: Mapping[str, Any] | None
+    """Its own answer; None when it is down."""
+    trouble: str = ""
+    """Why there is no answer."""
+    lag: int | None = None
+    """Entries of the leader's log that it has not confirmed to the leader; None where unknown."""
+    sent: Mapping[str, object] | None = None
+    """What the leader says of a snapshot that it sends to it."""
+
+    @property
+    def snapshot(self) -> dict[str, object] | None:
+        """How far the snapshot is that it gets, if it gets one."""
+        own = self.status.get("receiving") if self.status else None
+        return snapshot_of(own, self.sent, is_up=self.status is not None)
+
+    @property
+    def storage(self) -> Mapping[str, Any]:
+        """What it says of its disk; empty when it is down."""
+        return self.status.get("storage", {}) if self.status else {}
+
+    @property
+    def shortage(self) -> str | None:
+        """ "disk low" or "memory low" where less is free than the reserve."""
+        if self.storage.get("low"):
+            return "disk low"
+        return "memory low" if self.storage.get("memory_low") else None
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether an operator wants it to serve no clients."""
+        return bool(self.status and self.status.get("drained"))
+
+    @property
+    def part(self) -> str:
+        """Its part in decisions: voter, learner or joining."""
+        if self.voter:
+            return "voter"
+        return "joining" if self.will_vote else "learner"
+
+    @property
+    def role(self) -> str:
+        """Its role in its own words, or "down"; of one that does not vote its part."""
+        if not self.status:
+            return "down"
+        return str(self.status["role"]) if self.voter else self.part
+
+    @property
+    def state(self) -> str:
+        """How it is, in a few words."""
+        if not self.status:
+            return f"down: {self.trouble}"
+        if self.is_drained:
+            return "drained"
+        if self.snapshot:
+            return words(self.snapshot)
+        if self.lag is None:
+            return "up"  # nobody leads, or the leader has not heard of it yet
+        entries = "entry" if self.lag == 1 else "entries"
+        return f"{self.lag:,} {entries} behind" if self.lag else "up to date"
+
+    def row(self) -> dict[str, Any]:
+        """The stable shape of one member in tables and JSON."""
+        status = self.status or {}
+        return {
+            "node_id": self.node_id,
+            "role": self.role,
+            "client_address": self.client_address,
+            "peer_address": self.peer_address,
+            "voter": self.voter,
+            "joining": self.will_vote,
+            "priority": self.priority,
+            "zone": self.zone,
+            "term": status.get("term"),
+            "commit_index": status.get("commit_index"),
+            "applied_index": status.get("applied_index"),
+            "last_index": status.get("last_index"),
+            "lag": self.lag,
+            "clients": status["connections"] - 1
+            if status
+            else None,  # one of them is this question
+            "clients_max": status.get("connections_max"),
+            "uptime_s": status.get("uptime_s"),
+            "version": status.get("version"),
+            "free_bytes": self.storage.get("free_bytes"),
+            "disk_low": bool(self.storage.get("low")),
+            "memory_low": bool(self.storage.get("memory_low")),
+            "drained": bool(status.get("drained")),
+            "trouble": self.trouble or self.shortage or ("drained" if self.is_drained else None),
+            "snapshot": self.snapshot,
+            "catching_up": words(self.snapshot) or None,
+        }
+
+
+@attrs.frozen
+class ClusterView:
+    """All members at about one time."""
+
+    members: tuple[MemberView, ...]
+    leader: MemberView | None
+    """The member that leads in the highest term that a member knows."""
+
+    @property
+    def best(self) -> Mapping[str, Any]:
+        """The best-informed member's answer; empty when no member answered."""
+        if self.leader is not None and self.leader.status is not None:
+            return self.leader.status
+        answers = [member.status for member in self.members if member.status is not None]
+        return max(answers, key=newness, default={})
+
+    def member(self, node_id: int) -> MemberView:
+        """Return one of them. Raises UsageError."""
+        found = {one.node_id: one for one in self.members}
+        if node_id not in found:
+            raise UsageError(f"there is no member {node_id}: members are {sorted(found)}")
+        return found[node_id]
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether enough voters answer for one of them to lead."""
+        voters = [one for one in self.members if one.voter]
+        return 2 * sum(one.status is not None for one in voters) > len(voters)
+
+    @property
+    def up(self) -> int:
+        """How many members answered."""
+        return sum(member.status is not None for member in self.members)
+
+    @property
+    def health(self) -> str:
+        """One word on the whole.
+
+        "healthy", "catching up" (a member is far behind), "degraded" (a member is down), "no
+        leader", "down", or "disk low" or "memory low" (the leader's: writes are refused).
+        """
+        if not self.up:
+            return "down"
+        if self.leader is None:
+            return "no leader"
+        if self.leader.shortage is not None:
+            return self.leader.shortage
+        if self.up < len(self.members):
+            return "degraded"
+        is_behind = any((one.lag or 0) > LAG_MAX or one.snapshot for one in self.members)
+        return "catching up" if is_behind else "healthy"
+
+    def as_data(self) -> dict[str, Any]:
+        """The stable shape in JSON."""
+        best = self.best
+        return {
+            "cluster": best.get("cluster"),
+            "cluster_id": best.get("cluster_id"),
+            "health": self.health,
+            "leader": self.leader.node_id if self.leader else None,
+            "term": best.get("term"),
+            "epoch": best.get("epoch"),
+            "commit_index": best.get("commit_index"),
+            "sessions": best.get("sessions"),
+            "resources": best.get("resources"),
+            "members": [member.row() for member in self.members],
+            "configuration": best.get("configuration"),
+        }
+
+
+def newness(status: Mapping[str, Any]) -> tuple[int, int]:
+    """Order answers by how much their servers know."""
+    return int(status["term"]), int(status["commit_index"])
+
+
+def merge(
+    members: Sequence[Mapping[str, Any]],
+    answers: Sequence[tuple[str, Mapping[str, Any] | FolkmootError]],
+) -> ClusterView:
+    """Put the answers together. Pure."""
+    found = [status for _, status in answers if isinstance(status, Mapping)]
+    newest = max(found, key=newness, default={})
+    # At an address that was given there may be a server of another cluster.
+    ours = [one for one in found if one.get("cluster_id") == newest.get("cluster_id")]
+    statuses = {status["node_id"]: status for status in ours}
+    troubles = {
+        address: str(error).removeprefix(address).lstrip(": ")
+        for address, error in answers
+        if isinstance(error, Exception)
+    }
+    leaders = [status for status in statuses.values() if status["role"] == "leader"]
+    leading = max(leaders, key=newness) if leaders else None
+    lags = _lags(leading, statuses) if leading else {}
+    sent = {one["node_id"]: one.get("snapshot") for one in leading["members"]} if leading else {}
+    views = tuple(
+        MemberView(
+            node_id=member["node_id"],
+            client_address=member["client_address"],
+            peer_address=member["peer_address"],
+            voter=member["voter"],
+            will_vote=bool(member.get("will_vote")),
+            priority=int(member.get("priority", 1)),
+            zone=str(member.get("zone", "")),
+            status=statuses.get(member["node_id"]),
+            trouble=""
+            if member["node_id"] in statuses
+            else troubles.get(member["client_address"], "another server answers at its address"),
+            lag=lags.get(member["node_id"]),
+            sent=sent.get(member["node_id"]),
+        )
+        for member in members
+    )
+    leader = next((view for view in views if leading and view.node_id == leading["node_id"]), None)
+    return ClusterView(views, leader)
+
+
+def _lags(
+    leading: Mapping[str, Any], statuses: Mapping[int, Mapping[str, object]]
+) -> dict[int, int]:
+    """Entries that members have not applied yet, or, of one that does not answer, have not got.
+
+    Of one that a new leader has not heard of it is unknown: then it has none here.
+    """
+    reached = {node_id: status["applied_index"] for node_id, status in statuses.items()}
+    reached = {one["node_id"]: one["match_index"] for one in leading["members"]} | reached
+    return {
+        node_id: max(0, leading["commit_index"] - index)
+        for node_id, index in reached.items()
+        if index
+    }
+
+
+def snapshot_of(
+    receiving: Mapping[str, object] | None, sent: Mapping[str, Any] | None, *, is_up: bool
+) -> dict[str, object] | None:
+    """Put together what the member says and what the leader says of it; None: it gets none."""
+    if receiving:
+        return dict(receiving)
+    if not sent or (is_up and sent["received_bytes"] >= sent["size_bytes"]):
+        return None
+    return {"phase": "receiving", "restored_entries": 0, "live_entries": None, **sent}
+
+
+def share_of(snapshot: Mapping[str, Any]) -> float:
+    """How much of the present phase is done, from 0 to 1."""
+    if snapshot["phase"] == "receiving":
+        done, total = snapshot["received_bytes"], snapshot["size_bytes"]
+    elif snapshot["phase"] == "restoring":
+        done, total = snapshot["restored_entries"], snapshot["live_entries"] or 0
+    else:
+        return 1.0
+    return min(done / total, 1.0) if total else 0.0
+
+
+def words(snapshot: Mapping[str, Any] | None) -> str:
+    """Say it in a few words; empty for a member that gets no snapshot."""
+    if snapshot is None:
+        return ""
+    if snapshot["phase"] == "receiving":
+        return f"snapshot {share_of(snapshot):.0%} of {size(snapshot['size_bytes'])}"
+    if snapshot["phase"] == "restoring":
+        total = snapshot["live_entries"]
+        of = "" if total is None else f" of {total:,}"
+        return f"restoring {snapshot['restored_entries']:,}{of} entries"
+    return "installing"

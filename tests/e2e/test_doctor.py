@@ -1,0 +1,142 @@
+"""`doctor` and `debug`, before and after the start; and what a server says of slow operations."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import time
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot import certificates
+from folkmoot.cli.processes import local_cluster
+from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
+from tests.e2e.test_cli_secure import run
+from tests.e2e.test_monitoring import is_whole, until
+
+pytestmark = pytest.mark.e2e
+
+NOWHERE = "folkmoot://127.0.0.1:1"
+
+
+@pytest.fixture(autouse=True)
+def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def findings(url: str, line: str = "", code: int = 0) -> str:
+    rows = json.loads(run(url, f"doctor --json {line}", code))
+    return "\n".join("{about}: {state} {topic}: {text} {advice}".format(**row) for row in rows)
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ("--set raft.heartbeat=1", "CRITICAL settings: "),
+        ("--set storage.fsync=false", "CRITICAL settings: storage.fsync is off"),
+        ("--set admin.listen=127.0.0.1:{taken}", "CRITICAL ports: 127.0.0.1:{taken}"),
+        ("--set admin.listen=0.0.0.0:0", "CRITICAL certificate: there are no certificates"),
+        ("--tls certs/node-1", "CRITICAL certificate: it and its authority last 1 more"),
+        ("--tls nothing", "CRITICAL certificate: there is no"),
+        ("--set storage.keyring=nothing", "CRITICAL keyring"),
+        ("--data-dir certs/ca.crt/data", "CRITICAL data directory"),
+        ("--insecure", "WARNING settings: tls.insecure"),
+        ("", "data will be made"),
+    ],
+)
+def test_before_the_start(options: str, said: str) -> None:
+    certificates.make_authority(Path("certs"), "test")
+    certificates.issue(Path("certs"), "node", "1", days=2)
+    with socket.create_server(("127.0.0.1", 0)) as other, local_cluster(port=0) as cluster:
+        taken, config = other.getsockname()[1], cluster.server(1).config_path
+        line = f"--config {config} --data-dir data {options.format(taken=taken)}"
+        assert said.format(taken=taken) in findings(NOWHERE, line, int("CRITICAL" in said))
+    assert os.listdir() == ["certs"]
+
+
+def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+    with local_cluster(port=0, tls=True) as cluster:
+        with monkeypatch.context() as patch:
+            patch.setenv("FOLKMOOT_RAFT_ELECTION_TIMEOUT_S", "0.7")
+            patch.setenv("FOLKMOOT_TLS_TOKEN", "a:PLANTED")
+            cluster.server(3).start()
+        cluster.start()
+        anyio.run(cluster.wait_ready, 30)
+        until(lambda: is_whole(cluster))
+        url, config = cluster.url, f"--config {cluster.server(1).config_path}"
+        run(url, "set PLANTED PLANTED PLANTED")
+        token = run(url, "token issue me").strip()
+        assert "WARNING election timeout: 0.5 s on member 1" in findings(url)
+        assert "-> Give all the same" in run(url, "doctor")
+        run(url, "debug up", FOLKMOOT_TLS_TOKEN=token)
+        assert "File exists" in run(url, "debug up", 2)
+
+        monkeypatch.delenv("FOLKMOOT_TLS_DIRECTORY")
+        as_server = findings(url, config)
+        assert "OK health" in as_server
+        assert " ports: " not in as_server
+        cluster.kill()
+        assert "CRITICAL servers" in findings(NOWHERE, code=1)
+        assert "only 0" in run(url, f"debug down {config}", FOLKMOOT_TLS_TOKEN=token)
+    up, down = Path("up").read_text(), Path("down").read_text()
+    assert not [one for one in ("PLANTED", token.partition(":")[2], "BEGIN") if one in up + down]
+    assert all(one["events"] and one["host"] for one in json.loads(up)["members"])
+    assert json.loads(down)["here"]["files"]["MANIFEST"]
+    assert Path("up").stat().st_mode & 0o777 == 0o600
+
+
+class Sluggish(Machine):
+    type_name = "sluggish"
+
+    @command
+    def work(self, context: Context, seconds: float) -> None:
+        time.sleep(seconds)
+
+    @command
+    def fail(self, context: Context, value: str) -> None:
+        raise KeyError(value)
+
+    @query
+    def think(self, context: QueryContext) -> None:
+        time.sleep(0.4)
+
+    def snapshot(self) -> None: ...
+    def restore(self, data: Any) -> None: ...
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("cause", ["applying", "answering", "writing"])
+async def test_a_slow_operation_is_logged_with_its_cause(
+    cause: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("folkmoot.core.replica.timings.REPORT_INTERVAL_S", 0)
+    async with folkmoot.open(
+        "./data" if cause == "writing" else "memory://", machines=[Sluggish]
+    ) as cluster:
+        one = cluster.client.resource("x", "sluggish")
+        await one.command("work", 0.0)
+        if cause == "writing":
+            monkeypatch.setattr(os, "fdatasync", lambda _: time.sleep(0.4))
+        for _ in range(2):  # the second sync is the worker thread's
+            caplog.clear()
+            await (
+                one.query("think")
+                if cause == "answering"
+                else one.command("work", 0.4 * (cause == "applying"))
+            )
+            assert f" ms {cause}" in caplog.messages[-1].split(",")[0]
+
+
+@pytest.mark.anyio
+async def test_a_report_has_where_a_machine_failed_and_not_what_it_said() -> None:
+    async with folkmoot.open("memory://", machines=[Sluggish]) as cluster:
+        with pytest.raises(folkmoot.ResourceBroken):
+            await cluster.client.resource("x", "sluggish").command("fail", "PLANTED")
+        report = str(await cluster.client.admin("report"))
+    assert "Sluggish.fail:" in report
+    assert "PLANTED" not in report

@@ -1,0 +1,222 @@
+"""The page in a real browser, on real servers. `--rewrite` takes the pictures of the docs."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from subprocess import Popen
+
+import anyio
+import pytest
+from playwright.sync_api import Locator, Page, expect, sync_playwright
+
+from folkmoot.cli.processes import LocalCluster, local_cluster
+from tests.e2e import test_cli_secure as commands
+
+CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
+PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
+HOSTILE = "<img src=x onerror=alert(1)>&#?%ü"
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.timeout(180),
+    pytest.mark.skipif(CHROMIUM is None, reason="apt install chromium"),
+]
+
+
+class Scene:
+    """A cluster, its clients, and a browser on the page of a follower."""
+
+    def __init__(self, cluster: LocalCluster, page: Page, leader: int, stack: ExitStack) -> None:
+        self.cluster, self.page, self.leader, self._stack = cluster, page, leader, stack
+        self.here = leader % 3 + 1
+
+    def start(self, name: str, line: str) -> Popen[str]:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("FOLKMOOT_CLIENT_NAME", name)
+            return self._stack.enter_context(commands.running(self.cluster.url, *line.split()))
+
+    def run(self, line: str) -> str:
+        process = self.start("", line)
+        said, _ = process.communicate()
+        assert process.returncode == 0, line
+        return said.strip()
+
+    def hold(self, name: str, what: str, shown_in: str = "Holders") -> Popen[str]:
+        """Have a client hold something or wait for it, and look at that."""
+        process = self.start(name, f"{what} --session-timeout 5 -- sleep 600")
+        self.go(f"resource?name={what.split()[1]}")
+        expect(self.part(shown_in)).to_contain_text(name)
+        return process
+
+    def go(self, place: str = "cluster") -> None:
+        self.page.goto(f"{self.cluster.page(self.here)}/#{place}")
+
+    def part(self, label: str) -> Locator:
+        return self.page.get_by_role("region", name=label, exact=True)
+
+    def click(self, link: str) -> None:
+        self.page.get_by_role("link", name=link, exact=True).click()
+
+    def answer(self, button: str, outcome: str) -> None:
+        self.page.get_by_role("dialog").get_by_role("button", name=button).click()
+        expect(self.page.get_by_role("status")).to_contain_text(outcome)
+
+    def do(self, part: Locator, button: str, outcome: str) -> None:
+        part.get_by_role("button", name=button).click()
+        self.answer(button, outcome)
+
+
+@pytest.fixture
+def scene(request: pytest.FixtureRequest) -> Iterator[Scene]:
+    with (
+        local_cluster(port=0, tls=getattr(request, "param", False)) as cluster,
+        ExitStack() as stack,
+    ):
+        cluster.add_pages()
+        cluster.start()
+        leader = anyio.run(cluster.wait_ready, 30)
+        browser = stack.enter_context(sync_playwright()).chromium.launch(executable_path=CHROMIUM)
+        page = browser.new_page(ignore_https_errors=True, viewport={"width": 1200, "height": 600})
+        expect.set_options(timeout=30_000)
+        errors, said, asked = list[object](), list[str](), list[str]()
+        page.on("pageerror", lambda error: errors.append(error))  # noqa: PLW0108 - no builtin
+        page.on("console", lambda message: said.append(message.text))
+        page.on("request", lambda one: asked.append(one.url))
+        yield Scene(cluster, page, leader, stack)
+        assert errors == [one for one in said if "Failed to load resource" not in one] == []
+        assert all(url.startswith(tuple(map(cluster.page, (1, 2, 3)))) for url in asked)
+
+
+def test_who_holds_a_lock_and_why_the_last_one_lost_it(scene: Scene, rewrite: bool) -> None:
+    page = scene.page
+    first = scene.hold("billing@web-1", "lock invoices/nightly")
+    scene.hold("billing@web-2", "lock invoices/nightly", "Waiters")
+    scene.hold("billing@web-3", "lock invoices/nightly", "Waiters")
+    first.kill()
+    scene.run("set flags beta on")
+    scene.go()
+    expect(page.get_by_role("row", name="invoices/nightly")).to_contain_text("billing@web-2")
+    expect(page.get_by_role("row", name="flags")).to_contain_text("size 1")
+    expect(scene.part("Write latency").locator("path").first).not_to_have_attribute("d", "")
+    scene.click("invoices/nightly")
+    expect(page.locator(".notice", has_text="Last loss")).to_contain_text("its process has ended")
+    expect(scene.part("Waiters")).to_contain_text("billing@web-3")
+    if rewrite:
+        take_pictures(scene)
+
+
+def take_pictures(scene: Scene) -> None:
+    page = scene.page
+    page.emulate_media(color_scheme="dark")
+    page.screenshot(path=PICTURES / "lock.png", full_page=True)
+    scene.hold("cron@worker-1", "elect scheduler")
+    for tasks in 1, 4, 16, 8, 2:
+        scene.run(f"bench --seconds 1 --tasks {tasks}")
+    scene.start("bench", "bench --seconds 20 --tasks 4")
+    page.emulate_media(color_scheme="light")
+    scene.go()
+    time.sleep(15)
+    page.screenshot(path=PICTURES / "cluster.png", full_page=True)
+    page.set_viewport_size({"width": 380, "height": 720})
+    scene.click("invoices/nightly")
+    expect(scene.part("Holders")).to_be_visible()
+    page.screenshot(path=PICTURES / "telephone.png")
+
+
+def test_a_lock_is_taken_only_from_the_one_that_the_question_named(scene: Scene) -> None:
+    holders = scene.part("Holders")
+    first, second = scene.hold("ann", "lock x"), scene.hold("bob", "lock x", "Waiters")
+    holders.get_by_role("button").click()
+    scene.answer("Cancel", "")
+    holders.get_by_role("button").click()
+    expect(scene.page.get_by_role("dialog")).to_contain_text("Take x from ann?")
+    first.terminate()
+    assert first.wait() == 128 + signal.SIGTERM
+    expect(scene.page.locator("[aria-label=Holders]")).to_contain_text("bob")
+    scene.answer("Break lock", "nothing was changed")
+    scene.do(holders, "Break lock", "was taken")
+    assert second.wait() == 79
+    expect(scene.part("History")).to_contain_text("an operator (on the page) took it from bob")
+
+
+def test_evicting_and_electing(scene: Scene) -> None:
+    holder = scene.hold("ann", "semaphore s")
+    scene.do(scene.part("Holders"), "Evict", "evicted")
+    assert holder.wait() == 79
+    scene.hold("bob", "elect e --once")
+    heir = scene.hold("eve", "elect e --once", "Waiters")
+    scene.do(scene.part("Waiters"), "Make leader", "hand over")
+    expect(scene.part("Holders")).to_contain_text("eve")
+    scene.do(scene.part("Holders"), "Evict", "evicted")
+    assert heir.wait() == 79
+
+
+def test_sessions_and_searching_on_a_telephone(scene: Scene) -> None:
+    page, name = scene.page, "n" * 200
+    page.set_viewport_size({"width": 360, "height": 700})
+    holder = scene.hold(HOSTILE, f"lock {name}")
+    for view in "Cluster", "Resources", "Sessions":
+        scene.click(view)
+        expect(page.get_by_role("row", name=name)).to_contain_text(HOSTILE)
+        assert page.evaluate("document.documentElement.scrollWidth") == 360
+    page.get_by_role("searchbox").press_sequentially("nobody", delay=250)  # across refreshes
+    expect(page.get_by_role("searchbox")).to_have_value("nobody")
+    expect(page.get_by_role("main")).to_contain_text("No session.")
+    page.get_by_role("searchbox").fill("#?%")
+    scene.click(HOSTILE)
+    expect(page.get_by_role("row", name=name)).to_contain_text("holds 1")
+    scene.do(page.get_by_role("main"), "End session", "has ended")
+    assert holder.wait() == 79
+    scene.go(f"resource?name={name}")
+    expect(scene.part("History")).to_contain_text("an operator ended its session")
+
+
+def test_servers_are_killed_while_one_looks(scene: Scene) -> None:
+    page, third = scene.page, scene.here % 3 + 1
+    scene.run("set kept k v")
+    scene.go()
+    scene.do(scene.part(f"Member {third}"), "Make leader", f"Member {third} leads")
+    scene.cluster.server(third).kill()
+    expect(scene.part(f"Member {third}")).to_contain_text("down")
+    expect(page.get_by_role("banner")).to_contain_text("degraded")
+    scene.cluster.server(scene.here).kill()
+    expect(page.get_by_role("alert")).to_contain_text("This server does not answer")
+    scene.click(f"Go to member {scene.leader}")
+    expect(page.get_by_role("alert")).to_contain_text("as it last knew them")
+    expect(page.get_by_role("row", name="kept")).to_be_visible()
+    scene.cluster.start()
+    expect(page.get_by_role("banner")).to_contain_text("healthy")
+
+
+@pytest.mark.parametrize("scene", [True], indirect=True)
+def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
+    page = scene.page
+
+    def sign_in(token: str) -> None:
+        page.get_by_label("Token").fill(token)
+        page.get_by_role("button", name="Sign in").click()
+
+    for line in "access on", "access allow guest x read", "set wages k v":
+        scene.run(line)
+    scene.go()
+    sign_in("a:wrong")
+    expect(page.get_by_role("alert")).to_contain_text("its token is missing")
+    sign_in(scene.run("token issue guest"))
+    holder = scene.hold("ann", "lock x")
+    scene.do(scene.part("Holders"), "Break lock", "client/guest lacks the right 'admin' on 'x'")
+    scene.click("Cluster")
+    expect(page.get_by_role("banner")).to_contain_text("healthy")
+    expect(page.get_by_role("row")).to_have_count(2)
+    for place in "sessions", "resource?name=wages":
+        scene.go(place)
+        expect(page.get_by_role("alert")).to_contain_text("wages" if "=" in place else "'admin'")
+    page.get_by_role("button", name="Sign out").click()
+    sign_in(scene.run("token issue me"))
+    scene.go("resource?name=x")
+    scene.do(scene.part("Holders"), "Break lock", "was taken")
+    assert holder.wait() == 79
