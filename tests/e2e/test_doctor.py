@@ -76,7 +76,7 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
         run(url, "debug up", FOLKMOOT_TLS_TOKEN=token)
         assert "File exists" in run(url, "debug up", 2)
 
-        monkeypatch.delenv("FOLKMOOT_TLS_DIRECTORY")
+        del os.environ["FOLKMOOT_TLS_DIRECTORY"]  # `local_cluster` has set it, and restores it
         as_server = findings(url, config)
         assert "OK health" in as_server
         assert " ports: " not in as_server

@@ -198,3 +198,8 @@ def test_alerts_and_dashboard(
     }
     for fault in faults(cluster):
         until(firing, expected[fault])
+
+
+def test_a_second_member_of_three_may_not_be_stopped(cluster: LocalCluster) -> None:
+    assert "may be stopped" in run(cluster.url, "drain 2")
+    assert "DO NOT stop it" in run(cluster.url, "drain 3")

@@ -299,7 +299,7 @@ class Replica:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
         # The leader waits for the sync: what no client waits for, `settle` applies behind that.
-        if self._is_behind_log and (is_waited_for or not self._is_syncing):
+        if (is_waited_for or not self._is_syncing) and self._is_behind_log:
             self._apply_committed(now)
             if self.upkeep.awaits_office and self.raft.is_leader_ready:
                 self.upkeep.look()  # what has waited for that can be proposed
@@ -317,7 +317,7 @@ class Replica:
         clients, own = self.clients, self.outstanding
         return bool(
             clients.answers.is_behind
-            or self._is_behind_log
+            or (self.multiplexer.index < self.applicable and self._is_behind_log)
             or ((own.waiting or own.first) and self.router.is_behind)
             or (clients.backlog.waiting and clients.backlog.is_due)
         )
@@ -409,7 +409,7 @@ class Replica:
                 is_late = count > 0 and (
                     count >= APPLY_ENTRIES_PER_TURN
                     or applied_bytes >= APPLY_BYTES_PER_TURN
-                    or self.clock() >= ends_at
+                    or applied_at >= ends_at
                 )
                 if upkeep.is_compacting and not is_late:
                     is_late = not self._prepare_compaction(batch, ends_at)

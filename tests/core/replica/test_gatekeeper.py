@@ -112,10 +112,11 @@ def test_every_question_of_operators(identity: str) -> None:
     allowed = {
         one for one in names if caller.ask(FrameType.ADMIN, 1, one, [identity] * 8)[1] != DENIED
     }
-    expected = {ANN: {"status", "report_loss"}, "node/7": {"status", "join"}}
+    expected = {ANN: {"status", "history", "report_loss"}, "node/7": {"status", "history", "join"}}
     assert allowed == expected.get(identity, names)
-    status = caller.ask(FrameType.ADMIN, 1, "status", [])[2]
-    assert (status["resources"] > 0) is (identity == "client/root")
+    for question in "status", "history":
+        status = caller.ask(FrameType.ADMIN, 1, question, [])[2]
+        assert (status["resources"] > 0) is (identity == "client/root")
 
 
 def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> None:
