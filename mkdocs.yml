@@ -103,6 +103,7 @@ nav:
       - primitives/id_generator.md
       - primitives/rate_limiter.md
   - Operate:
+      - deploy.md
       - operations.md
       - page.md
       - monitoring.md

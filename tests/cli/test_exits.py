@@ -97,8 +97,8 @@ def test_a_machine_that_is_missing_is_the_command_lines_fault_so_that_systemd_st
 
     failure = failure_of(MachineMissing([Unserved("a", "b", "unknown type", Fault.unserved(1, 1))]))
     assert failure is not None
-    page = (Path(__file__).parent.parent.parent / "docs" / "getting-started.md").read_text()
-    (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)$", page, re.M)
+    unit = (Path(__file__).parents[2] / "deploy" / "systemd" / "folkmoot.service").read_text()
+    (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)$", unit, re.M)
     assert str(int(failure.exit_code)) in listed.split()
 
 

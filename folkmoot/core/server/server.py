@@ -125,6 +125,8 @@ class Server:
         """When the last ones were logged."""
         self._stopping = False
         self._stop_by = 0.0
+        self._handing_over_term = 0
+        """The term whose leadership it has begun to hand over, in order to stop; 0: none."""
         self._stopped = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -481,12 +483,17 @@ class Server:
         """Whether no member is left to hand leadership to, or it has been handed over."""
         now, raft = self.clock(), self.replica.raft
         if raft.role is not Role.LEADER or now >= self._stop_by:
+            if 0 < self._handing_over_term < raft.term:
+                log.info("leadership is handed over: term %d has begun", raft.term)
+            elif self._handing_over_term:
+                log.info("stopping without handing leadership over: nobody has taken it")
             return True
         try:
             raft.transfer_leadership(None, now)
         except FolkmootError as error:
             log.info("stopping without handing leadership over: %s", error)
             return True
+        self._handing_over_term = raft.term
         return False
 
     def status(self) -> dict[str, object]:
