@@ -61,6 +61,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     "Operate": {
         "server": ("folkmoot.cli.server:server", "Run one server of a cluster."),
         "member": ("folkmoot.cli.member:member", "Show or change who the members are."),
+        "session": ("folkmoot.cli.session:session", "Show what a session owns, or end it."),
         "drain": ("folkmoot.cli.recover:drain", "Move clients and leadership off a server."),
         "recover": ("folkmoot.cli.recover:recover", "Begin anew where a majority is lost."),
         "leader": ("folkmoot.cli.leader:leader", "Show or move the cluster's leadership."),

@@ -573,3 +573,27 @@ def test_a_latch_from_the_shell(run: Run, start: Start) -> None:
     assert waiting.wait(10) == ExitCode.OK
     assert run("latch", "ready", "set").code == ExitCode.USAGE
     assert run("latch", "ready", "wait", "3").code == ExitCode.USAGE
+
+
+def test_a_session_is_shown_and_ended(
+    run: Run, start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holder = start("lock", "owned", "--", "sh", "-c", "echo held; exec sleep 60")
+    assert holder.stdout is not None
+    assert holder.stdout.readline() == "held\n"
+    number = json.loads(run("locks", "owned", "--json").out)[0]["holders"][0]["session"]
+    show, end = ("session", "show", str(number)), ("session", "end", str(number))
+    first, *_, last = run(*show).out.splitlines()
+    assert (first, last) == (f"session_id\t{number}", "owns\towned\tlock\tholds\t1")
+    assert json.loads(run(*show, "--json").out)["owns"][0]["counts"] == {"holds": 1}
+    with monkeypatch.context() as patch:
+        patch.setattr(sys.stdout, "isatty", lambda: True)
+        assert "how many" in run(*show).out
+    assert run("session", "show", "1").code == ExitCode.REFUSED  # and not the next one
+    assert run("session", "end", "0").code == ExitCode.USAGE
+
+    assert json.loads(run(*end, "--json").out) == {"ended": number}
+    assert holder.wait(30) == ExitCode.GRANT_LOST
+    for done in run(*end), run(*show):
+        assert (done.code, done.out) == (ExitCode.REFUSED, "")
+        assert f"there is no session {number}" in done.err

@@ -1,0 +1,112 @@
+"""`session show` and `session end`: what one session owns, and an end to it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.argument_types import Whole
+from folkmoot.cli.exits import Absent, ExitCode
+from folkmoot.cli.options import CliCommand, CliGroup, Options
+
+if TYPE_CHECKING:
+    from folkmoot.cli.output import Output
+    from folkmoot.cluster import Cluster
+
+_session_id = click.argument("session_id", metavar="ID", type=Whole(1, 2**63 - 1))
+
+
+@click.group(cls=CliGroup)
+def session() -> None:
+    """Show what a session owns, or end it. Both need the right `admin` on `*`.
+
+    \b
+    folkmoot status --sessions      lists their ids
+    folkmoot session show 17
+    folkmoot session end 17
+    """
+
+
+@session.command(cls=CliCommand)
+@_session_id
+@click.pass_obj
+def show(options: Options, session_id: int) -> int:
+    """Show whose the session ID is, and what it holds, waits for and watches.
+
+    In a pipe: a line for each field, its name and its value; then a line for each thing: "owns",
+    name, type, what, how many. Exits with 1 when there is no such session.
+    """
+    from folkmoot.cli import running
+    from folkmoot.cli.members import ask, look
+    from folkmoot.url import addresses_of
+
+    async def main(signals: running.Signals) -> int:
+        # Without a session of its own: a cluster in trouble may give none.
+        view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+        member = view.leader or next((one for one in view.members if one.status), view.members[0])
+        if view.leader is None:
+            options.notice(f"no leader answers: this is what member {member.node_id} last knew")
+        rows = await ask(
+            member.client_address, "owners", session_id - 1, "", 1, timeout_s=options.timeout
+        )
+        if not rows or rows[0]["session_id"] != session_id:  # it answers with the next one
+            raise _absent(session_id)
+        _print(options.out, rows[0])
+        if rows[0]["is_cut"]:
+            options.notice("it may own more than is listed")
+        return ExitCode.OK
+
+    return running.run(main)
+
+
+@session.command(cls=CliCommand)
+@_session_id
+@click.pass_obj
+def end(options: Options, session_id: int) -> int:
+    """End the session ID. A client that still lives is told, and opens a new one.
+
+    Its locks pass on when its timeout is over, so never to two at a time. Exits with 1 when there
+    is no such session.
+    """
+    from folkmoot.cli.connect import with_cluster
+    from folkmoot.core.state.resource_directory import Directory
+
+    async def use(cluster: Cluster) -> int:
+        if session_id == cluster.client.session_id:  # there was none when it was typed
+            raise _absent(session_id)
+        has_ended = await cluster.client.directory.command(
+            Directory.end_session, session_id, timeout=options.timeout
+        )
+        if not has_ended:
+            raise _absent(session_id)
+        text = f"ended session {session_id}: its locks pass on when its timeout is over"
+        options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+def _absent(session_id: int) -> Absent:
+    return Absent(f"there is no session {session_id}: `folkmoot status --sessions` lists them")
+
+
+def _print(out: Output, found: Mapping[str, Any]) -> None:
+    if out.as_json:
+        out.show(found)
+        return
+    for label, value in found.items():
+        if label not in ("owns", "is_cut"):
+            out.field(label, value)
+    rows = [
+        {"name": one["name"], "type": one["type"], "what": what, "count": count}
+        for one in found["owns"]
+        for what, count in one["counts"].items()
+    ]
+    if out.is_terminal:
+        columns = {"name": "resource", "type": "type", "what": "what", "count": "how many"}
+        out.table(rows, columns, right=["count"], empty="It owns nothing.")
+    else:
+        for row in rows:
+            out.event(row, ["owns", *row.values()])
