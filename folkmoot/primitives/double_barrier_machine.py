@@ -103,6 +103,10 @@ class DoubleBarrierMachine(WaitingMachine):
         """Tell subscribers that somebody does not wait any more."""
         self._changed(context)
 
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the parties of a session that are inside, and those that wait to enter."""
+        return {"inside": len(self._inside.get(session, ())), **super().owned_by(session)}
+
     def keeps_open(self, context: Context, session: int) -> bool:
         """Say whether a party of the session is inside."""
         return session in self._inside

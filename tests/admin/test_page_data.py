@@ -11,9 +11,13 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.admin import AdminApp
+from folkmoot.admin import AdminApp, page_data
+from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.client.client import Client
+from folkmoot.core.replica.timings import SLOT_S
+from folkmoot.core.state.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.map_machine import MapMachine
 
 pytestmark = pytest.mark.anyio
 
@@ -52,6 +56,7 @@ async def ask(node: folkmoot.Node, line: str, status: int = 200, headers: Any = 
         await AdminApp(node)(scope | {"headers": headers.items()}, sent.receive, send.send)
         head, body = sent.receive_nowait(), sent.receive_nowait()["body"].decode()
     assert head["status"] == status, body
+    assert b"frame-ancestors 'none'" in dict(head["headers"])[b"content-security-policy"]
     return json.loads(body) if status == 200 else body
 
 
@@ -109,3 +114,62 @@ async def test_actions_that_are_refused(node: folkmoot.Node, client: Client) -> 
     node.config = attrs.evolve(node.config, admin=folkmoot.AdminConfig())
     assert "admin.anonymous_actions" in await ask(node, f"POST {target}", 403)
     assert await ask(node, f"GET /page/session?id={session}")
+
+
+@pytest.mark.parametrize(
+    ("kind", "action"), [("lock", "break_lock?token"), ("semaphore", "evict?claim")]
+)
+async def test_only_the_grant_that_was_seen_is_taken(
+    node: folkmoot.Node, client: Client, kind: str, action: str
+) -> None:
+    held = client.resource("x", kind)
+    token = await held.command("acquire", 1, None)
+    await held.command("acquire", 2, None)
+    number = (await ask(node, "GET /page/resource?name=x"))["resource"]["id"]
+    for status in 200, 409:
+        await ask(node, f"POST /do/{action}={token}&id={number}", status)
+        (heir,) = (await ask(node, "GET /page/resource?name=x"))["resource"]["holders"]
+        assert heir["token"] > token
+
+
+async def test_what_a_session_owns(
+    node: folkmoot.Node, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def owned() -> dict[str, Any]:
+        found = await ask(node, f"GET /page/session?id={client.session_id}")
+        return {one["name"]: one["counts"] for one in found["owns"]}
+
+    keys = folkmoot.Map[int](client.resource("keys", "map"))
+    for key in "abc":
+        await keys.set(key, 1, owned=key != "c")
+    jobs = client.resource("jobs", "queue")
+    await jobs.command("take", 1)
+    phase = client.resource("phase", "double_barrier", 1, {"parties": 2})
+    for request in 2, 3, 4:
+        await phase.command("enter", request)
+    others = {"jobs": {"waits": 1}, "phase": {"inside": 2, "waits": 1}}
+    assert await owned() == {"keys": {"keys": 2}, **others}
+    assert not (await ask(node, f"GET /page/sessions?after={client.session_id}"))["rows"]
+    monkeypatch.setattr(MapMachine, "owned_by", lambda *_: 1 / 0)  # as a user's machine may
+    assert await owned() == others
+
+
+async def test_a_viewer_is_not_told_the_counts_of_the_one_before(
+    node: folkmoot.Node, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """They depend on rights, and the members' answers are kept for all."""
+    monkeypatch.setattr(page_data, "FRESH_S", 1e9)
+    members = page_data.Members()
+    with Conversation(node.server, Caller(LOCAL), 30) as talk:
+        assert (await members.look(talk))["resources"] == 0
+        await client.resource("x", "counter").command("add", 1)
+        assert (await members.look(talk))["resources"] == 1
+
+
+def test_the_chart_keeps_the_writes_of_a_dead_member_at_their_time() -> None:
+    members, slot = page_data.Members(), [10 * SLOT_S, 1, 2]
+    members._answers = {"": {"node_id": 1, "history": [slot]}}
+    members._remember([1, 2], 0)
+    members._answers = {"": {"node_id": 2, "history": [slot, slot]}}
+    members._remember([1, 2], SLOT_S)
+    assert page_data._history([*members._histories.values()]) == [[10, 1, 2], [20, 1, 2]]

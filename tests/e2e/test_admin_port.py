@@ -121,3 +121,14 @@ async def test_a_node_that_has_failed_is_not_live(node: folkmoot.Node) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(node, "failed", folkmoot.StorageError("damaged"))
         assert (await say(node.admin_url, "GET /health/live"))[0] == 503
+
+
+async def test_an_open_port_takes_no_action_under_a_foreign_name(node: folkmoot.Node) -> None:
+    """DNS rebinding makes another site's request one of the same origin."""
+    server = HttpServer(AdminApp(node), "127.0.0.1:0", None)
+    async with anyio.create_task_group() as tasks:
+        url = await tasks.start(server.run)
+        server._is_for_this_machine = False  # as on 0.0.0.0
+        assert (await say(url, "GET /health/live", "evil.example"))[0] == 200
+        assert (await say(url, "POST /do/end_session?id=1", "evil.example"))[0] == 421
+        tasks.cancel_scope.cancel()

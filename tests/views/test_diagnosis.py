@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.server.self_report import host_facts
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.server.self_report import host_facts, settings_of
 from folkmoot.views import diagnosis
 from folkmoot.views.diagnosis import Finding
 
@@ -33,3 +34,14 @@ RULES: dict[Callable[..., Finding], dict[tuple[Any, ...], int]] = {
 def test_whatever_is_wrong_has_advice(rule: Callable[..., Finding]) -> None:
     for facts, state in RULES[rule].items():
         assert (rule(*facts).state, bool(rule(*facts).advice)) == (state, state > 0), facts
+
+
+def test_a_fourth_voter_lets_no_more_fail() -> None:
+    assert diagnosis.of_voters(4).text == "4, of which 1 may fail"
+
+
+def test_a_running_server_is_judged_by_its_settings() -> None:
+    settings = settings_of(NodeConfig())
+    settings["storage"]["fsync"] = False
+    report = {"settings": settings, "host": host_facts(), "storage": {"sync_ewma_ms": 1}}
+    assert "fsync is off" in max(diagnosis.of_report(report | {"connections_max": 1})).text

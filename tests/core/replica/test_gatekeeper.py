@@ -219,3 +219,14 @@ def test_metrics_need_their_own_right_and_no_client_learns_a_path() -> None:
     world.members.do([0, "set_rules", [ANN, "folkmoot/metrics", ["read"], True]])
     for question in "status", "metrics":
         assert ann.ask(FrameType.ADMIN, 1, question, [])[2]["storage"]["directory"] == ""
+
+
+def test_only_an_administrator_ends_a_session_and_that_is_in_the_trail() -> None:
+    world, trail = cluster(), list[Audited]()
+    world.members[1].replica.gatekeeper.record = trail.append
+    ann = Caller(world, ANN)
+    ending = [0, "end_session", [ann.open()[0]]]
+    assert ann.do(ending)[0][1] == DENIED
+    world.members.do(ending)
+    world.members.settle()
+    assert [one.details["operation"] for one in trail if one.event == "admin"] == ["end_session"]

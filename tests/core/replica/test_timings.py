@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from folkmoot.core.replica.timings import REPORT_INTERVAL_S, SLOT_S, SLOTS, Delay, Timings
+from tests.core.members import Members
 
 
 def reporting(slow_s: float = 0.25) -> tuple[Timings, list[str]]:
@@ -43,3 +44,18 @@ def test_the_last_minutes() -> None:
     assert timings.history(2 * SLOT_S) == [(0, 0, 0), (100, 1.6, 102.4)]
     assert timings.history(3 * SLOT_S)[0] == (1, 26214.4, 26214.4)
     assert timings.history(1e9) == [(0, 0, 0)] * SLOTS
+
+
+def test_each_write_of_a_frame_counts() -> None:
+    timings = Timings()
+    timings.written(7, 3, 10, 11)
+    assert (sum(timings.writes), timings.writes_s) == (3, 3)
+
+
+def test_the_time_of_an_election_is_put_down_to_it() -> None:
+    members, lines = Members(3), list[str]()
+    members.start(1, 2, 3)
+    replica = members.elect().replica
+    replica.timings.report = lines.append
+    replica.timings.was_slow("write", 7, replica.started_at, replica.clock())
+    assert Delay.NO_LEADER.value in lines[0].split(",")[0]
