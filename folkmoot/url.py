@@ -70,6 +70,8 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
 
 def check_secure(url: object, tls_directory: str) -> None:
     """Raise UsageError for a URL that wants certificates where there are none."""
+    if isinstance(url, str) and url.startswith(SECURE_SCHEME):
+        _check_no_password(url)
     if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not tls_directory:
         raise UsageError(
             f"{url!r} needs a certificate: give its folder, tls=DIR, or FOLKMOOT_TLS_DIRECTORY; "
@@ -82,6 +84,7 @@ def addresses_of(url: str) -> list[str]:
 
     Raises UsageError for all else, also for a directory or memory: only programs can have these.
     """
+    _check_no_password(url)
     if url.startswith(SECURE_SCHEME):
         url = SCHEME + url.removeprefix(SECURE_SCHEME)
     if not url.startswith(SCHEME):
@@ -105,6 +108,14 @@ def addresses_of(url: str) -> list[str]:
             raise UsageError(f"{url!r}: port 0 is no port to connect to; {_SERVERS}")
         found.append(format_address(host, port))
     return found
+
+
+def _check_no_password(url: str) -> None:
+    """Refuse it without repeating it: errors go into logs and bug reports."""
+    if "@" in url or "?" in url:
+        raise UsageError(
+            f"a URL has no user, password or query: {_SERVERS}, and a token into FOLKMOOT_TLS_TOKEN"
+        )
 
 
 def _instead(url: str) -> str:

@@ -22,6 +22,25 @@ spec:
     - { name: peer, port: 7410 }
     - { name: admin, port: 7420 }
 ---
+# A flood on the admin port makes probes fail, and pods restart. The kubelet is always let in.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: folkmoot
+spec:
+  podSelector:
+    matchLabels: { app.kubernetes.io/name: folkmoot }
+  ingress:
+    - ports: [{ port: 7400 }]
+    - ports: [{ port: 7410 }]
+      from:
+        - podSelector:
+            matchLabels: { app.kubernetes.io/name: folkmoot }
+    - ports: [{ port: 7420 }]
+      from:
+        - namespaceSelector:
+            matchLabels: { kubernetes.io/metadata.name: monitoring } # where Prometheus runs
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

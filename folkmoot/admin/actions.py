@@ -13,7 +13,7 @@ import anyio
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Conversation
 from folkmoot.core.client_frames import DIRECTORY
-from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unavailable
+from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unavailable, UsageError
 
 TRANSFER_TIMEOUT_S = 3.0
 
@@ -45,6 +45,8 @@ async def end_session(talk: Conversation, given: Parameters) -> str:
 async def transfer_leader(talk: Conversation, given: Parameters) -> str:
     """Have a member lead the cluster, and wait until it does."""
     wanted = given.number("id")
+    if not wanted:
+        raise UsageError("id is 0: name a member")
     await talk.ask("request_transfer", wanted)
     with anyio.move_on_after(TRANSFER_TIMEOUT_S):
         while talk.server.replica.raft.leader != wanted:  # noqa: ASYNC110 - there is no event

@@ -84,7 +84,9 @@ class AdminApp:
             return Response("no such path: try /, /metrics or /health/ready", HTTPStatus.NOT_FOUND)
         methods = ("POST",) if path.startswith("/do/") else ("GET", "HEAD")
         if scope["method"] not in methods:
-            return Response(f"use {methods[0]}", HTTPStatus.METHOD_NOT_ALLOWED)
+            return Response(
+                f"use {methods[0]}", HTTPStatus.METHOD_NOT_ALLOWED, methods=", ".join(methods)
+            )
         self._requests += 1
         try:
             return await handler(scope)
@@ -124,7 +126,11 @@ class AdminApp:
         return Response(json.dumps(found), content_type="application/json")
 
     async def _cluster(self, talk: Conversation, given: Parameters) -> object:
-        return await self._members.look(talk) | {"no_actions": self._why_no_actions}
+        return await self._members.look(talk) | {
+            "no_actions": self._why_no_actions,
+            "you": talk.identity,
+            "may_operate": talk.may("admin"),
+        }
 
     async def _act(self, work: Work, scope: Message) -> Response:
         # A browser shows its certificate for any site's request. But no other site can add a
@@ -157,7 +163,9 @@ class AdminApp:
             return Caller(identity, origin)
         said = dict(scope["headers"]).get(b"authorization", b"")[:_TOKEN_MAX].decode("latin-1")
         scheme, _, token = said.partition(" ")
-        return Caller("", origin, token.strip() if scheme.lower() == "bearer" else "")
+        if scheme.lower() != "bearer" or not token.strip():  # that takes no leader to know
+            raise PermissionDenied("show a certificate, or a token of `folkmoot token issue NAME`")
+        return Caller("", origin, token.strip())
 
 
 @cache

@@ -52,6 +52,8 @@ _UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
 _PAUSE_S = 0.005
 """Between two pieces of requests, however many come at one moment."""
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
+_FOR_TOOLS = "/metrics", "/health/"
+"""They come by any name, and are told no name."""
 _GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttributeLookupError
 
 
@@ -64,6 +66,8 @@ class Response:
     content_type: str = "text/plain; charset=utf-8"
     allowed: str = ""
     """What a browser may do beyond showing it: directives of a Content-Security-Policy."""
+    methods: str = ""
+    """Those that the path takes, where another was used."""
 
     async def send(self, send: Send) -> None:
         """Give it to an ASGI server."""
@@ -76,6 +80,7 @@ class Response:
             (b"cache-control", b"no-store"),
             (b"x-content-type-options", b"nosniff"),
         ]
+        headers += [(b"allow", self.methods.encode())] if self.methods else []
         await send({"type": "http.response.start", "status": int(self.status), "headers": headers})
         await send({"type": "http.response.body", "body": body})
 
@@ -153,8 +158,8 @@ class HttpServer:
                 exchange.send
             )
             return
-        is_open_action = self._credentials is None and scope["method"] == "POST"
-        if (self._is_for_this_machine or is_open_action) and self._is_by_foreign_name(scope):
+        is_unguarded = self._credentials is None and not scope["path"].startswith(_FOR_TOOLS)
+        if (self._is_for_this_machine or is_unguarded) and self._is_by_foreign_name(scope):
             text = "without TLS this port answers to its address only: use that, or localhost"
             await Response(text, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
         else:

@@ -22,6 +22,7 @@ from folkmoot.core.errors import (
     CommandError,
     ConnectionLost,
     FolkmootError,
+    LimitExceeded,
     ResourceDeleted,
     UsageError,
 )
@@ -29,7 +30,9 @@ from folkmoot.core.replica.session_listing import OWNERS_MAX
 from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
-from folkmoot.explanation import explanation
+from folkmoot.core.state.journal import LOSSES
+from folkmoot.explanation import Explanation, explanation
+from folkmoot.primitives.read_write_lock_machine import ALL
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge
@@ -39,6 +42,7 @@ RESOURCES_MAX = 50
 """In one listing."""
 PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
 """Holders of one resource that are named; as many who wait."""
+LOSSES_MAX = 5
 FACTS_MAX = 16
 MEMBER_TIMEOUT_S = 0.7
 FRESH_S = 0.5
@@ -152,13 +156,28 @@ def _member(member: MemberView) -> dict[str, object]:
 
 def _history(histories: list[list[list[float]]]) -> list[list[float]]:
     """Return for each slot all writes a second, and the times of the server that had most."""
-    return [
-        [sum(one[0] for one in slots) / SLOT_S, *max(slots)[1:]]
-        for slots in zip_longest(*histories, fillvalue=_IDLE)
-    ]
+    found = []
+    for slots in zip_longest(*histories, fillvalue=_IDLE):
+        _, median_ms, slowest_ms = max(slots)
+        found.append([sum(writes for writes, _, _ in slots) / SLOT_S, median_ms, slowest_ms])
+    return found
 
 
-async def resources(talk: Conversation, given: Parameters) -> object:
+async def overview(talk: Conversation, given: Parameters) -> object:
+    """List the first resources, and the last losses: a lock that was lost may be in no list."""
+    found = await resources(talk, given)
+    lately = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.lately_lost))
+    names = [name for name in lately if talk.may("read", name)][:LOSSES_MAX]
+    losses = [_last_loss(explanation(name, await talk.ask("explain", name))) for name in names]
+    return found | {"losses": [one for one in losses if one]}
+
+
+def _last_loss(told: Explanation) -> dict[str, object] | None:
+    losses = [one for one in told.happenings if one.what in LOSSES and one.token]
+    return {"name": told.name, **attrs.asdict(losses[-1])} if losses else None
+
+
+async def resources(talk: Conversation, given: Parameters) -> dict[str, object]:
     """List resources by name."""
     rows = await talk.read(
         DIRECTORY, "list", given.text("search"), given.text("after"), RESOURCES_MAX + 1
@@ -174,6 +193,8 @@ async def resource(talk: Conversation, given: Parameters) -> object:
     row = await talk.read(DIRECTORY, "find", name)
     return {
         "resource": row and await _described(talk, row, PARTIES_MAX),
+        "may_operate": talk.may("admin", name),
+        "loss": _last_loss(told),
         "known_since": told.since,
         "happenings": [attrs.asdict(one) for one in reversed(told.happenings)],
     }
@@ -192,7 +213,7 @@ async def session(talk: Conversation, given: Parameters) -> object:
     return rows[0] if rows and rows[0]["session_id"] == wanted else None
 
 
-VIEWS = resources, resource, sessions, session
+VIEWS = overview, resources, resource, sessions, session
 """Each is at /page/NAME."""
 
 
@@ -211,14 +232,20 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     try:
         with suppress(BadCommand, ResourceDeleted):  # a machine need not describe itself
             answer = await talk.read(number, "describe")
-    except CommandError as error:
-        found["trouble"] = str(error)
+    except LimitExceeded:
+        found["trouble"] = "not asked: your quota of operations is used up"
+    except CommandError:  # a machine's own words may have a value in them
+        found["trouble"] = found["trouble"] or "its `describe` fails: `folkmoot inspect` says how"
     if not isinstance(answer, dict):
         return found
     numbers = ((str(key)[:40], value) for key, value in answer.items() if type(value) is int)
     facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _NO_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
-    return found | {"facts": facts} | _parties(kind, answer, _log_time(talk.server), most)
+    found |= {"facts": facts} | _parties(kind, answer, _log_time(talk.server), most)
+    for party in *found["holders"], *found["waiters"]:
+        if left := talk.server.replica.multiplexer.sessions.leaving.get(party["session"]):
+            party.update(client=left.client_name, has_ended=True)
+    return found
 
 
 def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[str, object]:
@@ -229,6 +256,9 @@ def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[
     }
     if kind in KINDS:
         lock = attrs.asdict(lock_of("", kind, first | {"time": now_ms}))
+        for role in ("holders", "waiters") if kind == "read_write_lock" else ():
+            for party, (*_, part, _) in zip(lock[role], first[role], strict=True):
+                party["side"] = "write" if part == ALL else "read"
         return {
             "holders": lock["holders"],
             "holding": answer.get("holding", len(lock["holders"])),

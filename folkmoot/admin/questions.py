@@ -25,6 +25,7 @@ from folkmoot.core.client_frames import (
 from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.server.server import Server
+from folkmoot.core.state.policy import EVERYTHING
 from folkmoot.transport.frame import FrameReader, encode_frame
 
 TIMEOUT_S = 0.8
@@ -70,6 +71,15 @@ class Conversation:
 
     def __exit__(self, *_: object) -> None:
         self._clients.closed(self._connection)
+
+    @property
+    def identity(self) -> str:
+        """Who the caller is; with a token, from the first answer on."""
+        return self._connection.identity
+
+    def may(self, action: str, name: str = EVERYTHING) -> bool:
+        """Say whether something is worth offering or asking. The server still decides."""
+        return self.server.replica.gatekeeper.policy.allows(self.identity, action, name)
 
     async def ask(self, operation: str, *arguments: object) -> Any:
         """Return the answer to an operator's question."""

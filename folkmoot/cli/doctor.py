@@ -81,7 +81,9 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
         raise UsageError(f"{file}: {error.strerror}; name another file") from None
     whole = sum("host" in one for one in checkup.reports.values())
     if checkup.view is None or whole < len(checkup.view.members):
-        options.notice(f"full reports of members: only {whole}; `folkmoot doctor` says why")
+        options.notice(
+            f"full reports of members: only {whole}; one that runs tells an administrator"
+        )
     options.out.show({"file": str(file), "reports": whole}, str(file))
 
 
@@ -92,21 +94,36 @@ def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeCon
     from folkmoot.views.problems import State
 
     checkup, server = Checkup(), None
-    options.tls_directory = given["tls"]
+    # An operator's certificate in the environment is for asking; it is not the server's.
+    operator = _operators_certificate()
+    options.tls_directory = operator or given["tls"]
     try:
         node = options.load().node
         is_described = any(value for name, value in given.items() if name != "tls")
         if is_described or node.data_dir or not node.is_embedded:
             for machine in given.pop("machines"):
                 load_machine(machine)
+            options.tls_directory = "" if operator else None
             server = server_config(options, **given)
-            options.tls_directory = server.tls.directory
+            options.tls_directory = operator or server.tls.directory
             checkup.findings[HERE].append(Finding(State.OK, "settings", "valid"))
     except ConfigError as error:
         checkup.findings[HERE].append(Finding(State.CRITICAL, "settings", str(error)))
     else:
         checkup.run(options, server)
     return checkup, server
+
+
+def _operators_certificate() -> str:
+    """Return the folder that the environment names, if it is a client's."""
+    from folkmoot.config_sources import client_from_environment
+    from folkmoot.transport.credentials import NODE, credentials_in
+
+    with suppress(ConfigError):  # it becomes a finding
+        tls = client_from_environment(os.environ).tls
+        if (found := credentials_in(tls)) and not found.subject.startswith(NODE):
+            return tls.directory
+    return ""
 
 
 def _print(out: Output, rows: list[dict[str, str]]) -> None:

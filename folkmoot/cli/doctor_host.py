@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import ctypes
-import errno
 import os
 import shutil
 import socket
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import anyio
 
+from folkmoot.cli.log import holder_of
 from folkmoot.cli.processes import why_taken
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.server.self_report import host_facts, settings_of
+from folkmoot.core.storage import manifest
+from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.node import check_plain_text
 from folkmoot.transport.address import cause_of, check_reachable, parse_address
@@ -36,19 +40,26 @@ _TIME_ERROR = 5
 """What adjtimex(2) returns while the clock is not synchronized."""
 
 
-def examine(config: NodeConfig, *, is_running: bool) -> Iterator[Finding]:
-    """Yield all findings. What keeps one test from being done is a finding, too."""
+def examine(
+    config: NodeConfig, status: Mapping[str, Any], *, is_running: bool
+) -> Iterator[Finding]:
+    """Yield all findings. What keeps one test from being done is a finding, too.
+
+    `status` is that of a member of its cluster; empty where none answers.
+    """
     yield from diagnosis.of_settings(settings_of(config))
     yield from diagnosis.of_host(host_facts())
     yield from _clock()
-    tests = {
+    tests: dict[str, Callable[[NodeConfig], Iterator[Finding]]] = {
         "data directory": _disk,
         "certificate": _certificate,
         "keyring": _keyring,
+        "audit trail": _audit,
         "addresses": _addresses,
     }
     if not is_running:  # else the server has the ports, and limits of its own
         tests |= {"ports": _ports, "descriptors": _descriptors}
+        tests["identity"] = lambda config: _identity(config, status)
     for topic, test in tests.items():
         try:
             yield from test(config)
@@ -73,12 +84,49 @@ def _clock() -> Iterator[Finding]:
             yield judged("clock", text, advice, warns=state == _TIME_ERROR)
 
 
+def _writable(wanted: Path) -> Path:
+    """Return a directory, or that in which it will be made. Raises OSError."""
+    place = next(one for one in (wanted, *wanted.parents) if one.exists())
+    try:
+        tempfile.TemporaryFile(dir=place).close()
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(wanted)) from None
+    return place
+
+
+def _audit(config: NodeConfig) -> Iterator[Finding]:
+    if config.audit.directory:
+        _writable(Path(config.audit.directory).resolve())
+        yield Finding(State.OK, "audit trail", config.audit.directory)
+
+
+def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding]:
+    """Find a data directory or a certificate that is not this member's."""
+    directory, address = Path(config.data_dir or ""), config.member().peer_address
+    advice = "Mount or name the right data_dir. If it is lost, start with --join on an empty one."
+    wrong = partial(judged, "identity", advice=advice, fails=True)
+    if holder := holder_of(directory):
+        yield wrong(f"{directory} is held by {holder}, which does not answer as this member")
+    found = None
+    if (directory / manifest.NAME).exists():
+        found = manifest.load_manifest(DirectoryFiles(directory)).identity
+    if found is None or found.is_blank:
+        if status.get("cluster_id") and not config.join.addresses:
+            yield wrong(f"the cluster has begun, and {directory} is new")
+        return
+    if status.get("cluster_id") and found.cluster_id.hex() not in ("", status["cluster_id"]):
+        yield wrong(f"{directory} belongs to another cluster")
+    if any(one.node_id == found.node_id and one.peer_address != address for one in config.members):
+        yield wrong(f"{directory} belongs to member {found.node_id}")
+    known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
+    own, wanted = credentials_in(config.tls, of_server=True), known.get(found.node_id)
+    if own and wanted and own.subject != wanted:
+        yield wrong(f"the certificate is of {own.subject}", advice=f"Give it that of {wanted}.")
+
+
 def _disk(config: NodeConfig) -> Iterator[Finding]:
     wanted = Path(config.data_dir or "").resolve()
-    place = next(one for one in (wanted, *wanted.parents) if one.exists())
-    if not (place.is_dir() and os.access(place, os.W_OK | os.X_OK)):
-        number = errno.EACCES if place.is_dir() else errno.ENOTDIR
-        raise OSError(number, os.strerror(number), str(place))
+    place = _writable(wanted)
     yield Finding(
         State.OK, "data directory", f"{wanted}{'' if place == wanted else ' will be made'}"
     )

@@ -32,7 +32,7 @@ class Options:
         self.config: str | None = None
         self.debug = False
         self.tls_directory: str | None = None
-        """The certificate of a command's own --tls, with which it asks the cluster."""
+        """Stands in the place of FOLKMOOT_TLS_DIRECTORY; empty: as if that were not set."""
         self.past: Cluster | None = None
         """What is asked in the place of a cluster (`folkmoot log replay`)."""
         self._output: Output | None = None
@@ -95,6 +95,8 @@ class Options:
                     path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)
                     document[name] = config_sources.Given(path, kept.origin)
         environment = config_sources.from_environment(os.environ)
+        if self.tls_directory is not None:
+            environment.pop("tls.directory", None)
         tls = config_sources.from_flags({"tls.directory": self.tls_directory or None})
         return config_sources.build(document, environment | tls, flags or {})
 

@@ -82,6 +82,10 @@ class WaitList(Generic[T]):
                 del self._requests[session]
         return wanted
 
+    def count(self, session: int) -> int:
+        """Return how many requests a session has."""
+        return len(self._requests.get(session, ()))
+
     def of_session(self, session: int) -> list[int]:
         """Return the numbers of a session's requests, in order."""
         return sorted(self._requests.get(session, ()))
@@ -204,7 +208,7 @@ class WaitingMachine(WatchedMachine):
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the requests of a session that wait."""
-        return {"waits": len(self._waits.of_session(session))}
+        return {"waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:
         """Forget what the session waited for and subscribed to."""

@@ -306,8 +306,7 @@ class QueueMachine(Machine):
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the items that a session works on, and its requests that wait."""
-        waits = self._waits.of_session(session)
-        return {"items": len(self._takers.get(session, ())), "waits": len(waits)}
+        return {"items": len(self._takers.get(session, ())), "waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:
         """What it worked on is delivered again, or dead."""

@@ -30,7 +30,8 @@ CONFIGS = {
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[folkmoot.Node]:
+async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[folkmoot.Node]:
+    monkeypatch.setattr("folkmoot.admin.app.PAGE_TIMEOUT_S", 1000)
     admin = folkmoot.AdminConfig(anonymous_actions=True)
     async with folkmoot.Node(folkmoot.NodeConfig(admin=admin)) as found:
         yield found
@@ -99,7 +100,8 @@ async def test_an_ended_session_keeps_its_lock_for_its_timeout(
     await lock.command("acquire", 1, None)
     await ask(node, line)
     assert "nothing was changed" in await ask(node, line, 409)
-    assert (await ask(node, "GET /page/resource?name=x"))["resource"]["holding"] == 1
+    (holder,) = (await ask(node, "GET /page/resource?name=x"))["resource"]["holders"]
+    assert (holder["client"], holder["has_ended"]) == ("ann", True)
     assert not (await ask(node, "GET /page/sessions?search=page"))["rows"]
 
 
@@ -110,6 +112,7 @@ async def test_actions_that_are_refused(node: folkmoot.Node, client: Client) -> 
     await ask(node, f"POST {target}", 403, OWN | {b"sec-fetch-site": b"same-site"})
     for given in "", "id=-1", "id=%ff", "id=" + "9" * 5000:
         await ask(node, f"POST /do/end_session?{given}", 400)
+    await ask(node, "POST /do/transfer_leader?id=0", 400)
     await ask(node, "POST /do/break_lock?id=0&token=1", 409)
     node.config = attrs.evolve(node.config, admin=folkmoot.AdminConfig())
     assert "admin.anonymous_actions" in await ask(node, f"POST {target}", 403)
@@ -173,3 +176,28 @@ def test_the_chart_keeps_the_writes_of_a_dead_member_at_their_time() -> None:
     members._answers = {"": {"node_id": 2, "history": [slot, slot]}}
     members._remember([1, 2], SLOT_S)
     assert page_data._history([*members._histories.values()]) == [[10, 1, 2], [20, 1, 2]]
+
+
+async def test_a_lost_lock_is_found_when_it_is_gone(node: folkmoot.Node, client: Client) -> None:
+    lock = client.resource("x", "read_write_lock")
+    await lock.command("acquire", 1, None, True)
+    (row,) = (await ask(node, "GET /page/overview"))["rows"]
+    assert row["holders"][0]["side"] == "write"
+    await client.leave()
+    found = await ask(node, "GET /page/overview")
+    assert (found["rows"], [one["name"] for one in found["losses"]]) == ([], ["x"])
+
+
+async def test_machines_that_say_or_count_too_much(
+    node: folkmoot.Node, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in "ab":
+        await client.directory.command("open", name, "map", 1, {})
+    monkeypatch.setattr(MapMachine, "owned_by", lambda *_: {"keys": 10**6})
+    found = await ask(node, f"GET /page/session?id={client.session_id}")
+    assert (len(found["owns"]), found["is_cut"]) == (1, True)
+    monkeypatch.setattr(
+        "folkmoot.primitives._subscriptions.Subscriptions.everybody", lambda _: int("PLANTED")
+    )
+    trouble = (await ask(node, "GET /page/resource?name=a"))["resource"]["trouble"]
+    assert trouble == "its `describe` fails: `folkmoot inspect` says how"

@@ -130,5 +130,6 @@ async def test_an_open_port_takes_no_action_under_a_foreign_name(node: folkmoot.
         url = await tasks.start(server.run)
         server._is_for_this_machine = False  # as on 0.0.0.0
         assert (await say(url, "GET /health/live", "evil.example"))[0] == 200
+        assert (await say(url, "GET /page/sessions", "evil.example"))[0] == 421
         assert (await say(url, "POST /do/end_session?id=1", "evil.example"))[0] == 421
         tasks.cancel_scope.cancel()

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +16,7 @@ import pytest
 
 import folkmoot
 from folkmoot import certificates
+from folkmoot.cli.members import ask
 from folkmoot.cli.processes import local_cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from tests.e2e.test_cli_secure import run
@@ -45,6 +48,7 @@ def findings(url: str, line: str = "", code: int = 0) -> str:
         ("--tls nothing", "CRITICAL certificate: there is no"),
         ("--set storage.keyring=nothing", "CRITICAL keyring"),
         ("--data-dir certs/ca.crt/data", "CRITICAL data directory"),
+        ("--set audit.directory=certs/ca.crt/x", "CRITICAL audit trail"),
         ("--insecure", "WARNING settings: tls.insecure"),
         ("", "data will be made"),
     ],
@@ -74,12 +78,14 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
         assert "WARNING election timeout: 0.5 s on member 1" in findings(url)
         assert "-> Give all the same" in run(url, "doctor")
         run(url, "debug up", FOLKMOOT_TLS_TOKEN=token)
+        assert "WARNING access" in findings(url, config), "it asks as the operator"
         assert "File exists" in run(url, "debug up", 2)
 
         del os.environ["FOLKMOOT_TLS_DIRECTORY"]  # `local_cluster` has set it, and restores it
         as_server = findings(url, config)
         assert "OK health" in as_server
         assert " ports: " not in as_server
+        assert "UNKNOWN" not in as_server
         cluster.kill()
         assert "CRITICAL servers" in findings(NOWHERE, code=1)
         assert "only 0" in run(url, f"debug down {config}", FOLKMOOT_TLS_TOKEN=token)
@@ -88,6 +94,34 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
     assert all(one["events"] and one["host"] for one in json.loads(up)["members"])
     assert json.loads(down)["here"]["files"]["MANIFEST"]
     assert Path("up").stat().st_mode & 0o777 == 0o600
+
+
+def test_what_is_not_this_members() -> None:
+    certificates.make_authority(Path("other"), "test")
+    certificates.issue(Path("other"), "node", "3")
+    with local_cluster(port=0, tls=True) as cluster:
+        url, config = cluster.url, f"--config {cluster.server(3).config_path}"
+        cluster.server(1).start()
+        until(lambda: "WARNING health: not begun; member 2" in findings(url, config))
+        cluster.start()
+        anyio.run(cluster.wait_ready, 30)
+        until(lambda: is_whole(cluster))
+        for address in cluster.addresses:
+            asking = partial(ask, address, "status", timeout_s=5)
+            until(lambda: anyio.run(asking)["members"][2]["certificate"], "node/3")  # noqa: B023
+        cluster.server(3).kill()
+        for options, said in {
+            "--data-dir new": "the cluster has begun, and new is new",
+            f"--data-dir {cluster.directory}/node-2": "belongs to member 2",
+            f"--tls {cluster.directory}/certs/node-2": "Give it that of node/3",
+            "--tls other/node-3": "not signed by an authority",
+        }.items():
+            assert said in findings(url, f"{config} {options}", 1)
+
+
+def test_a_password_in_a_url_is_not_repeated() -> None:
+    for url in "folkmoot://me:PLANTED@a", "folkmoots://a?token=PLANTED":
+        assert "PLANTED" not in findings(url, code=1)
 
 
 class Sluggish(Machine):
@@ -115,6 +149,7 @@ async def test_a_slow_operation_is_logged_with_its_cause(
     cause: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("folkmoot.core.replica.timings.REPORT_INTERVAL_S", 0)
+    caplog.set_level("INFO")
     async with folkmoot.open(
         "./data" if cause == "writing" else "memory://", machines=[Sluggish]
     ) as cluster:
@@ -129,7 +164,7 @@ async def test_a_slow_operation_is_logged_with_its_cause(
                 if cause == "answering"
                 else one.command("work", 0.4 * (cause == "applying"))
             )
-            assert f" ms {cause}" in caplog.messages[-1].split(",")[0]
+            assert re.search(rf"slow .* \d{{3,}} ms {cause}", caplog.text)
 
 
 @pytest.mark.anyio

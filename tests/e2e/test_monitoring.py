@@ -83,6 +83,7 @@ def test_who_is_told_what(cluster: LocalCluster) -> None:
     assert "\nfolkmoot_certificate_expiry" in get(cluster, "/metrics", "prometheus")[1]
     assert "allow client/other 'folkmoot/metrics'" in get(cluster, "/metrics", "other")[1]
     assert json.loads(get(cluster, "/status.json", "other")[1])["resources"] == 0
+    assert "wages" not in get(cluster, "/page/overview", "other")[1]
     run(cluster.url, "token revoke prometheus")
     until(lambda: get(cluster, "/metrics", token=token)[0], 403)
 
@@ -95,6 +96,7 @@ def test_who_is_told_what(cluster: LocalCluster) -> None:
     until(lambda: get(cluster, "/status.json", "other")[0], 200)
     assert get(cluster, "/metrics", "other")[0] == 503, "it does not know yet that there are rules"
     assert get(cluster, "/health/live")[0] == 200
+    assert get(cluster, "/page/cluster")[0] == 403, "the page must know to ask for a token"
 
 
 @contextmanager

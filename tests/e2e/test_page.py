@@ -60,7 +60,7 @@ class Scene:
         return self.page.get_by_role("region", name=label, exact=True)
 
     def click(self, link: str) -> None:
-        self.page.get_by_role("link", name=link, exact=True).click()
+        self.page.get_by_role("link", name=link, exact=True).first.click()
 
     def answer(self, button: str, outcome: str) -> None:
         self.page.get_by_role("dialog").get_by_role("button", name=button).click()
@@ -102,6 +102,7 @@ def test_who_holds_a_lock_and_why_the_last_one_lost_it(scene: Scene, rewrite: bo
     scene.go()
     expect(page.get_by_role("row", name="invoices/nightly")).to_contain_text("billing@web-2")
     expect(page.get_by_role("row", name="flags")).to_contain_text("size 1")
+    expect(scene.part("Recent losses")).to_contain_text("billing@web-1 lost it")
     expect(scene.part("Write latency").locator("path").first).not_to_have_attribute("d", "")
     scene.click("invoices/nightly")
     expect(page.locator(".notice", has_text="Last loss")).to_contain_text("its process has ended")
@@ -208,7 +209,9 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
     expect(page.get_by_role("alert")).to_contain_text("its token is missing")
     sign_in(scene.run("token issue guest"))
     holder = scene.hold("ann", "lock x")
-    scene.do(scene.part("Holders"), "Break lock", "client/guest lacks the right 'admin' on 'x'")
+    expect(page.get_by_role("button", name="Break lock")).to_be_disabled()
+    page.get_by_role("button", name="Break lock").evaluate("button => button.onclick()")
+    scene.answer("Break lock", "client/guest lacks the right 'admin' on 'x'")
     scene.click("Cluster")
     expect(page.get_by_role("banner")).to_contain_text("healthy")
     expect(page.get_by_role("row")).to_have_count(2)

@@ -22,6 +22,8 @@ OWNERS_MAX = 50
 """The same, with what they own."""
 ASKED_MAX, LISTED_MAX = 5000, 200
 """Resources that are asked for one answer, and that are listed in it, of all its sessions."""
+_COUNTED_PER_ASKED = 10
+"""To count so many things may take a machine as long as to be asked at all."""
 _WORDS_MAX = 8
 
 
@@ -65,13 +67,15 @@ def _row(session: Session, time: int) -> dict[str, object]:
 
 def _property(session: Session, sharing: int) -> dict[str, object]:
     """Say what a session owns, within its share of the limits of an answer."""
-    asked, listed = ASKED_MAX // sharing, LISTED_MAX // sharing
-    owns = [
-        {"name": resource.name, "type": resource.type_name, "counts": counts}
-        for resource in islice(session.opened.values(), asked)
-        if (counts := _counts(resource, session.id))
-    ]
-    return {"owns": owns[:listed], "is_cut": len(session.opened) > asked or len(owns) > listed}
+    work, owns = ASKED_MAX // sharing, list[object]()
+    for resource in session.opened.values():
+        if work <= 0 or len(owns) >= LISTED_MAX // sharing:
+            return {"owns": owns, "is_cut": True}
+        counts = _counts(resource, session.id)
+        work -= 1 + sum(counts.values()) // _COUNTED_PER_ASKED
+        if counts:
+            owns.append({"name": resource.name, "type": resource.type_name, "counts": counts})
+    return {"owns": owns, "is_cut": False}
 
 
 def _counts(resource: Resource, session: int) -> dict[str, int]:

@@ -124,6 +124,7 @@ def report(replica: Replica, now: float) -> dict[str, object]:
         **history(replica, now),
         **replica.self_report(),
         "resource_types": dict(kinds),
+        "rules_on": replica.gatekeeper.policy.is_on,
     }
 
 
@@ -153,6 +154,7 @@ def _members(replica: Replica, sending: Mapping[int, object]) -> list[dict[str, 
                 "replaces": info.replaces or None,
                 "priority": info.priority,
                 "zone": info.zone,
+                "certificate": info.certificate,
                 "match_index": raft.last_index if is_self else known.get("match_index"),
                 "state": "self" if is_self else known.get("state"),
                 "last_contact_s": known.get("silent_s"),

@@ -34,6 +34,7 @@ class Delay(enum.Enum):
     APPLYING = "applying commands"
     ANSWERING = "answering reads"
     DISK = "writing to this server's disk"
+    TURN = "in other work of this server"
 
 
 Slot = tuple[int, float, float]
@@ -54,13 +55,18 @@ class Timings:
         self._slots: deque[Slot] = deque(maxlen=SLOTS)
         self._slot_ends_at = -math.inf
         self._writes_before = list(self.writes)
-        self._report_at = -math.inf
+        self._report_at = self._report_stall_at = -math.inf
         self._reported = 0
 
     def delayed(self, delay: Delay, began: float, ended: float) -> None:
         """Note a delay, if it is worth it."""
         if ended - began >= DELAY_MIN_S:
             self._delays.append((delay, began, ended))
+        # Operations that waited in sockets meanwhile will seem quick, if they come at all.
+        is_stall = delay in (Delay.HELD_UP, Delay.TURN) and ended - began >= self.slow_s
+        if is_stall and ended >= self._report_stall_at:
+            self._report_stall_at = ended + REPORT_INTERVAL_S
+            self.report(f"this server took no input for {self._explained(began, ended)}")
 
     def written(self, session: int, count: int, arrived: float, now: float) -> None:
         """Count writes that came in one frame, and are applied now."""
@@ -79,16 +85,19 @@ class Timings:
             return
         others = self.slow - self._reported - 1
         self._report_at, self._reported = now + REPORT_INTERVAL_S, self.slow
-        shares = sorted(self._shares(arrived, now), reverse=True)
-        where = ", ".join(f"{1000 * s:.0f} ms {why}" for s, why in shares if s >= 0.0005)
         whose = f" of session {session}" if session else ""
         more = f" (and {others} more were slow since the last such line)" if others else ""
-        self.report(f"slow {what}{whose} took {1000 * (now - arrived):.0f} ms: {where}{more}")
+        self.report(f"slow {what}{whose} took {self._explained(arrived, now)}{more}")
 
     def history(self, now: float) -> list[Slot]:
         """Return the slots that are over, the newest first."""
         self._end_slots(now)
         return list(reversed(self._slots))
+
+    def _explained(self, began: float, ended: float) -> str:
+        shares = sorted(self._shares(began, ended), reverse=True)
+        where = ", ".join(f"{1000 * s:.0f} ms {why}" for s, why in shares if s >= 0.0005)
+        return f"{1000 * (ended - began):.0f} ms: {where}"
 
     def _shares(self, began: float, ended: float) -> Iterable[tuple[float, str]]:
         spans: list[tuple[float, float]] = []

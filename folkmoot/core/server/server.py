@@ -332,7 +332,8 @@ class Server:
 
     def _log_slow(self, text: str) -> None:
         self._recent.add(text)
-        log.warning("%s", text, extra={"folkmoot_event": "slow"})
+        level = logging.INFO if self.config.is_embedded else logging.WARNING
+        log.log(level, "%s", text, extra={"folkmoot_event": "slow"})
 
     def _log_trace(self, event: TraceEvent) -> None:
         if type(event) is not Committed:
@@ -402,8 +403,8 @@ class Server:
         replica, disk, clock = self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
         try:
+            now = clock()
             while True:
-                now = clock()
                 wait_s = min(max(replica.due_at - now, 0.0), IDLE_S)
                 await self.wakeup.wait(wait_s)
                 if self._stopping and self._may_stop():
@@ -422,7 +423,10 @@ class Server:
                         replica.timings.delayed(Delay.DISK, before, now)
                     replica.durable(number, now)
                     replica.settle(now)
-                replica.counts.turn_took(clock() - begun)
+                now = clock()
+                replica.counts.turn_took(now - begun)
+                if now - begun >= DELAY_MIN_S:
+                    replica.timings.delayed(Delay.TURN, begun, now)
         except Outvoted as error:
             # An operator's mark, which a majority of the members contradicts. No compaction was
             # made of it (`Findings.is_open`), so the next start ends in their state.

@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 
 ROUTINE = frozenset({"granted", "released"})
 """What a busy lock does a hundred times a second: it is forgotten before anything else."""
+LOSSES = frozenset({"lost", "taken", "unclaimed"})
+"""How a grant ends against the will of its holder."""
 NAME_MAX = 100
 """Happenings that are told of one resource, with what is no routine of those before; up to twice as
 many are kept.
@@ -159,6 +161,8 @@ class Journal:
         """(log time, index, node id, Unix time less log time) of those that began to lead."""
         self._by_name: OrderedDict[str, list[Happening]] = OrderedDict()
         self._count = 0
+        self.lately_lost: deque[str] = deque(maxlen=NAME_MAX)
+        """The names of the resources with the last losses."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Take down what has happened to the resource of that name."""
@@ -168,6 +172,8 @@ class Journal:
         else:
             self._by_name.move_to_end(name)
         found.append(happening)
+        if happening[2] in LOSSES and happening[5]:
+            self.lately_lost.append(name)
         self._count += 1
         if len(found) > 2 * NAME_MAX:
             rare = [one for one in found[:NAME_MAX] if one[2] not in ROUTINE]

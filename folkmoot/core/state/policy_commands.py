@@ -1,4 +1,4 @@
-"""The operations that change and show the access policy. They are said to the directory.
+"""The operations that change and show the access policy, or end a session. Said to the directory.
 
 Pure: no I/O, no clock, no randomness. All need the right to operate the cluster.
 
@@ -146,7 +146,7 @@ class PolicyCommands(Machine):
     @frees
     @operates
     def end_session(self, context: EntryContext, session_id: int) -> bool:
-        """End another session, early as above; False where there is none with that id."""
+        """End another session; False where there is none. Its locks pass on after its timeout."""
         if session_id == context.session:
             raise BadCommand(f"session {session_id} is the one that asks: close it instead")
         session = self._sessions.get(session_id)

@@ -59,3 +59,11 @@ def test_the_time_of_an_election_is_put_down_to_it() -> None:
     replica.timings.report = lines.append
     replica.timings.was_slow("write", 7, replica.started_at, replica.clock())
     assert Delay.NO_LEADER.value in lines[0].split(",")[0]
+
+
+def test_a_stall_is_reported_though_no_operation_has_arrived() -> None:
+    timings, lines = reporting()
+    timings.delayed(Delay.HELD_UP, 0, 0.1)
+    timings.delayed(Delay.TURN, 1, 3)
+    timings.delayed(Delay.HELD_UP, 3, 4)
+    assert lines == ["this server took no input for 2000 ms: 2000 ms in other work of this server"]
