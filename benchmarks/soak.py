@@ -3,7 +3,7 @@
 Three servers with TLS and default settings. Server 1 is paused like the others but never ended: a
 restart would hide a leak. The load is paced, so that each part of the run has the same work to do.
 Exits with 1 if an acknowledged increment is missing, a token falls, a server ends by itself, or a
-figure of the last third is well above that of the middle third. (In the first, caches fill.)
+figure of the last third is well above that of the first third.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import folkmoot
 from benchmarks.workloads import KEYS, VALUE, percentile
 from folkmoot.cli.members import ask
 from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.core.state.journal import ENDED_MAX
 
 FAULTS = (
     "kill",
@@ -35,7 +36,7 @@ FAULTS = (
     "pause a follower",
     "kill a client",
 )
-GROWTH_MAX = {"memory MiB": 1.1, "descriptors": 1.2, "disk MiB": 1.2, "p50 ms": 1.5, "p99 ms": 2.0}
+GROWTH_MAX = {"memory MiB": 1.05, "descriptors": 1.2, "disk MiB": 1.2, "p50 ms": 1.5, "p99 ms": 2.0}
 ROWS = 6
 Sample = dict[str, float]
 
@@ -63,6 +64,22 @@ class Load:
             ):
                 for _ in range(workers):
                     tasks.start_soon(self._repeat, step, period_s)
+
+    async def fill_caches(self) -> None:
+        """A server remembers so many ended sessions, happenings and entries of the log. At the
+        pace of the run they would take 40 minutes to fill, and look like a leak.
+        """
+
+        async def hurry(step: Callable[[], Awaitable[None]], count: int) -> None:
+            for _ in range(count):
+                await step()
+
+        print("filling the servers' caches: some minutes", file=sys.stderr)
+        for step, workers, count in (self.visit, 16, ENDED_MAX + 1000), (self.write, 50, 400_000):
+            async with anyio.create_task_group() as tasks:
+                for _ in range(workers):
+                    tasks.start_soon(hurry, step, count // workers)
+        self.latencies = []
 
     async def _repeat(self, step: Callable[[], Awaitable[None]], period_s: float) -> None:
         while not self.is_over:
@@ -156,6 +173,7 @@ async def soak(cluster: LocalCluster, rounds: int, interval_s: float) -> list[Sa
     samples = []
     async with folkmoot.open(cluster.url) as one:
         load = Load(cluster.url, one)
+        await load.fill_caches()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(load.run)
             for number in range(rounds):
@@ -186,8 +204,8 @@ def in_parts(samples: list[Sample], count: int) -> list[Sample]:
 
 
 def grown(samples: list[Sample]) -> list[str]:
-    _, middle, last = in_parts(samples, 3)
-    return [name for name, most in GROWTH_MAX.items() if last[name] > most * middle[name]]
+    first, _, last = in_parts(samples, 3)
+    return [name for name, most in GROWTH_MAX.items() if last[name] > most * first[name]]
 
 
 def main() -> int:

@@ -55,4 +55,4 @@ def _shortest(path: str) -> str:
         below = os.path.relpath(whole)
     except (OSError, ValueError):  # there is no "here" any more, or it is on another drive
         return whole
-    return whole if below.startswith(os.pardir) or whole == os.sep + below else below
+    return whole if below.startswith(os.pardir) else below

@@ -71,7 +71,7 @@ def first_line(process: subprocess.Popen[str]) -> str:
 
 def test_none_is_forgotten() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
-    below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring"}
+    below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring", "session"}
     below |= {"check"}  # in test_monitoring.py
     below |= {"doctor", "debug"}  # in test_doctor.py
     local = {"demo", "log", "certs", "config", "completion", "version"}
@@ -148,3 +148,8 @@ def test_restore_and_recover(tmp_path: Path) -> None:
 def test_keyring_status(cluster: LocalCluster, tmp_path: Path) -> None:
     run(cluster.url, f"keyring init {tmp_path}/keys")
     assert "plain" in run(cluster.url, f"keyring status {tmp_path}/keys", ExitCode.REFUSED)
+
+
+def test_session(cluster: LocalCluster) -> None:
+    for verb in "show", "end":
+        assert "no session 999999999" in run(cluster.url, f"session {verb} 999999999", 1)
