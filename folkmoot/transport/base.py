@@ -355,6 +355,7 @@ class BaseLink(abc.ABC):
     def _ended(self, reason: str) -> None:
         """Report the end, once: an earlier reason stands. Does not raise."""
         self.closed = True
+        self.on_room = None  # a cycle with its receiver, and a server hardly ever collects those
         receiver, self._receiver = self._receiver, None
         if receiver is None:
             return

@@ -11,6 +11,7 @@ import shutil
 import socket
 import ssl
 import time
+import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
 from datetime import timedelta
 from pathlib import Path
@@ -282,3 +283,17 @@ async def test_few_may_wait_who_have_proved_nothing(
         with contextlib.suppress(ConnectionError):
             assert await anyio.to_thread.run_sync(first.recv, 1) == b""
         assert len(node.server.incoming.anonymous) == 2
+
+
+async def test_a_closed_connection_is_freed_without_the_cycle_collector(
+    node: Node, own: Path
+) -> None:
+    """Reproduces a server that grew with each client that had left: it hardly ever collects."""
+    gc.disable()
+    try:
+        async with welcomed(node, forge(own)):
+            (link,) = [weakref.ref(one.link) for one in node.server.incoming.client_links]
+        async with welcomed(node, forge(own)):  # a loop over the links keeps its last one
+            await until(lambda: link() is None)
+    finally:
+        gc.enable()
