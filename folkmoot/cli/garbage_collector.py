@@ -2,7 +2,7 @@
 
 A full collection visits every object that is reachable from a container, a million keys of a map
 among them: a tenth of a second and more in which the loop stands still. The server makes next to no
-cycles (a test holds closed connections to it), so it looks for them rarely; and what was restored at
+cycles (a closed connection is tested for it), so it looks for them rarely; and what was restored at
 the start is set aside and never looked at again.
 
 Only for a process that is all ours. An embedded node leaves the collector to the application.
