@@ -117,11 +117,9 @@ def folkmoot_servers(
 
 
 def _use_of(cluster: Any) -> int:
-    """Return a number that grows when the cluster is used. It lets go of a resource by itself, with
-    a command, when that was not used for a while.
-    """
-    stats = cluster.stats()
-    return int(stats.commands + stats.resources)
+    """Return a number that grows when the cluster is used."""
+    traffic = cluster.session().cluster.client.core.traffic
+    return int(cluster.make(lambda: traffic.asked_by_application))
 
 
 @pytest.fixture

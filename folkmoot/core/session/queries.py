@@ -76,7 +76,7 @@ class Reads:
         self.queued: dict[int, Query] = {}
         self.asked: dict[int, _Asked] = {}
         self.asked_bytes = 0
-        self._issued = 0
+        self.issued = 0
         self._request_id = 0
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
@@ -88,8 +88,8 @@ class Reads:
 
     def issue(self, query: Query, commands_issued: int) -> None:
         """Queue a read behind `commands_issued` commands."""
-        self._issued += 1
-        query.number = self._issued
+        self.issued += 1
+        query.number = self.issued
         if query.consistency is Consistency.SEQUENTIAL:
             query.after = commands_issued
         self.queued[query.number] = query

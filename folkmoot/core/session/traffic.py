@@ -64,6 +64,7 @@ class Traffic:
         self.reads = Reads(self._frame_bytes, config.limits)
         self.targets = Targets()
         self.events = EventChain(self.targets)
+        self._closes = 0
         self.seen_index = 0
         """Highest index that any answer, event or sign of life came with."""
 
@@ -134,10 +135,17 @@ class Traffic:
         through a new target of that name, which so opens the resource again.
         """
         if self.targets.drop(target):
+            self._closes += 1
             self.pipeline.issue(_Close(self.targets, target))
         again = self.targets.take_open()
         if again is not None:
+            self._closes += 1
             self.pipeline.issue(_Close(self.targets, again))
+
+    @property
+    def asked_by_application(self) -> int:
+        """How many commands and reads were issued, without those of `release`."""
+        return self.pipeline.issued - self._closes + self.reads.issued
 
     def saw(self, index: int) -> None:
         """Something has come with this index."""
