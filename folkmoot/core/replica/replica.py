@@ -409,7 +409,7 @@ class Replica:
                 is_late = count > 0 and (
                     count >= APPLY_ENTRIES_PER_TURN
                     or applied_bytes >= APPLY_BYTES_PER_TURN
-                    or applied_at >= ends_at
+                    or self.clock() >= ends_at
                 )
                 if upkeep.is_compacting and not is_late:
                     is_late = not self._prepare_compaction(batch, ends_at)
