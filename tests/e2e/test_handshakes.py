@@ -269,7 +269,7 @@ async def test_good_files_are_taken_and_bad_ones_are_not(
     assert await presented() != first
 
 
-async def test_few_may_wait_who_have_proved_nothing(
+async def test_few_are_read_at_a_time_who_have_proved_nothing(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(incoming_links, "ANONYMOUS_MAX", 2)
@@ -279,10 +279,13 @@ async def test_few_may_wait_who_have_proved_nothing(
         return caller(None).wrap_socket(socket.create_connection((host, int(port)), timeout=3))
 
     with contextlib.ExitStack() as stack:
-        first, *_ = [stack.enter_context(await anyio.to_thread.run_sync(call)) for _ in range(3)]
-        with contextlib.suppress(ConnectionError):
-            assert await anyio.to_thread.run_sync(first.recv, 1) == b""
-        assert len(node.server.incoming.anonymous) == 2
+        socks = [stack.enter_context(await anyio.to_thread.run_sync(call)) for _ in range(4)]
+        waiting: Any = node.server.incoming.anonymous
+        await until(lambda: len(waiting) == 4)
+        assert [one.link.is_paused for one in waiting] == [False, False, True, True]
+        for sock in reversed(socks):  # none was dropped, and the silent ones keep none out
+            sock.sendall(HELLO)
+            assert b"token" in await anyio.to_thread.run_sync(sock.recv, 1 << 16)
 
 
 async def test_a_closed_connection_is_freed_without_the_cycle_collector(

@@ -41,8 +41,9 @@ log = logging.getLogger("folkmoot.server")
 STRANGERS_MAX = 32
 """Connections to the members' address that have not said who they are; the oldest gives way."""
 ANONYMOUS_MAX = 64
-"""The same for clients without a certificate. Hundreds that waited, and then sent all they may at
-one moment, would hold the loop up for longer than an election timeout.
+"""So many clients without a certificate are read at a time, until their first frame. Hundreds that
+sent all they may at one moment would hold the loop up for longer than an election timeout. The
+others take turns, and are not closed: after a failover as many honest ones come at once.
 """
 LOOKS_MAX = 64
 """So many connections are looked at for one that may give way."""
@@ -73,7 +74,7 @@ class _ClientLink:
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         if not self.connection.greeted:
-            self.owner.anonymous.pop(self, None)
+            self.owner.end_turn(self)
         self.owner.replica.clients.backlog.add(self.connection, frames)
         self.owner.wake()
 
@@ -83,7 +84,7 @@ class _ClientLink:
 
     def on_closed(self, link: Link, reason: str) -> None:
         self.owner.client_links.pop(self, None)
-        self.owner.anonymous.pop(self, None)
+        self.owner.end_turn(self)
         clients = self.owner.replica.clients
         if self.connection.greeted:
             clients.backlog.end(self.connection)
@@ -150,7 +151,7 @@ class IncomingLinks:
         self.client_links: OrderedDict[_ClientLink, None] = OrderedDict()
         self.strangers: OrderedDict[_MemberLink, None] = OrderedDict()
         self.anonymous: OrderedDict[_ClientLink, None] = OrderedDict()
-        """Clients without a certificate that have sent no frame yet."""
+        """Clients without a certificate that have sent no frame yet. The first ones are read."""
         self.members: set[_MemberLink] = set()
         self.inbox: list[tuple[_MemberLink, list[Frame]]] = []
         self.is_closing = False
@@ -187,10 +188,24 @@ class IncomingLinks:
             self._newcomers.append(client)
             if connection.needs_token:
                 self.anonymous[client] = None
-        if len(self.anonymous) > ANONYMOUS_MAX:
-            oldest, _ = self.anonymous.popitem(last=False)
-            oldest.link.abort("it said nothing, and others came")
+                if len(self.anonymous) > ANONYMOUS_MAX:
+                    link.pause_reading()
         return client
+
+    def end_turn(self, client: _ClientLink) -> None:
+        """A client has sent a frame, or is gone: the next anonymous one is read in its place."""
+        if client in self.anonymous:
+            del self.anonymous[client]
+            for one in client, *islice(self.anonymous, ANONYMOUS_MAX - 1, ANONYMOUS_MAX):
+                one.link.resume_reading()
+
+    def _rotate_anonymous(self) -> None:
+        """Put those who are silent behind those who wait."""
+        for one in list(islice(self.anonymous, ANONYMOUS_MAX)):
+            one.link.pause_reading()
+            self.anonymous.move_to_end(one)
+        for one in islice(self.anonymous, ANONYMOUS_MAX):
+            one.link.resume_reading()
 
     def accept_member(self, link: Link) -> Receiver:
         """Listen to who may be a member."""
@@ -213,6 +228,8 @@ class IncomingLinks:
         self.look_at = now + LOOK_S
         if self._newcomers:
             self._look_at_newcomers(now)
+        if len(self.anonymous) > ANONYMOUS_MAX:
+            self._rotate_anonymous()
         if now >= self._weigh_at:
             self._weigh()
             self._weigh_at = now + LOOK_S * len(self.client_links) / WEIGHED_MAX
