@@ -18,6 +18,7 @@ import anyio
 import pytest
 import yaml  # noqa: TID251 - the files of Prometheus
 
+import folkmoot.sync
 from folkmoot import certificates
 from folkmoot.cli.members import look
 from folkmoot.cli.processes import LocalCluster, LocalServer, free_ports, local_cluster
@@ -83,7 +84,12 @@ def test_who_is_told_what(cluster: LocalCluster) -> None:
     assert "\nfolkmoot_certificate_expiry" in get(cluster, "/metrics", "prometheus")[1]
     assert "allow client/other 'folkmoot/metrics'" in get(cluster, "/metrics", "other")[1]
     assert json.loads(get(cluster, "/status.json", "other")[1])["resources"] == 0
-    assert "wages" not in get(cluster, "/page/overview", "other")[1]
+    with folkmoot.sync.open(cluster.url) as one:
+        held = one.lock("payday").acquire()
+        assert one.lock("payday").break_lock() == held.token
+    until(lambda: "payday" in get(cluster, "/page/overview", "me")[1])
+    seen = json.loads(get(cluster, "/page/overview", "other")[1])
+    assert seen["rows"] == seen["losses"] == []
     run(cluster.url, "token revoke prometheus")
     until(lambda: get(cluster, "/metrics", token=token)[0], 403)
 

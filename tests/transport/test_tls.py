@@ -81,3 +81,11 @@ def test_who_has_proved_nothing_may_send_little(
     data = server.decrypt(b"".join(client.encrypt(bytes(size)) for _ in range(2 * count)))
     assert len(data) == (1 + is_known) * count * size
     assert bool(server.failure) != is_known
+
+
+def test_a_server_is_named_for_browsers(tmp_path: Path) -> None:
+    certificates.make_authority(tmp_path, "test")
+    folder, _ = certificates.issue(tmp_path, "node", "1", hosts=["a.example", "10.0.0.1"])
+    client, server = (Tls(Credentials(folder), accepts=side) for side in (False, True))
+    client.shake(server.shake(client.shake(b"")))
+    assert "('DNS', 'a.example'), ('IP Address', '10.0.0.1')" in str(client._ssl.getpeercert())
