@@ -22,7 +22,7 @@ from folkmoot.core.raft.effects import Effects
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
 from folkmoot.core.raft.heartbeat_rounds import Rounds
 from folkmoot.core.raft.leader import LeaderState
-from folkmoot.core.raft.log import LogView
+from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES, LogView
 from folkmoot.core.raft.membership import effective
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
@@ -302,8 +302,10 @@ def _(it: LogView) -> None:
     assert list(it._times) == sorted(it._times)
     assert _rises(it._run_terms)
     assert _rises(it._run_starts)
-    assert list(it._cache) == ends[it._cache_first :], "the cache is no suffix of the log"
-    assert it._cache_bytes == sum(len(batch.data) for batch in it._cache.values())
+    dropped, cached = it._cache[: it._cache_first], it._cache[it._cache_first :]
+    assert not any(batch.data for batch in dropped), "the cache is no suffix of the log"
+    assert [batch.last_index for batch in cached] == ends[it._cache_first :]
+    assert it._cache_bytes == sum(len(batch.data) + BATCH_OVERHEAD_BYTES for batch in cached)
     assert it.term_at(it.start_index) == it.start_term
 
 

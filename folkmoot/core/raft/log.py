@@ -26,6 +26,9 @@ from collections.abc import Iterable
 from folkmoot.core.batch import FLAG_CONFIGURATION, Batch
 
 CACHE_BYTES = 32 << 20
+BATCH_OVERHEAD_BYTES = 256
+"""What Python needs for a batch beside its data. For one small write it is most of the cost."""
+_DROPPED = Batch(0, 0, 0, 0, 0, b"")
 
 
 class LogView:
@@ -69,8 +72,8 @@ class LogView:
     _run_starts: list[int]
     """First index of each run of equal terms."""
     _run_terms: list[int]
-    _cache: dict[int, Batch]
-    """Last index -> batch, for every position from `_cache_first` on."""
+    _cache: list[Batch]
+    """The batch at each position from `_cache_first` on; `_DROPPED` before that."""
     _cache_first: int
     _cache_bytes: int
     _keep_after: int
@@ -132,8 +135,8 @@ class LogView:
             self._run_starts.append(batch.first_index)
             self._run_terms.append(batch.term)
             self.last_term = batch.term
-        self._cache[batch.last_index] = batch
-        self._cache_bytes += len(batch.data)
+        self._cache.append(batch)
+        self._cache_bytes += len(batch.data) + BATCH_OVERHEAD_BYTES
         self._ends.append(batch.last_index)
         self._times.append(batch.log_time)
         self.last_index = batch.last_index
@@ -146,9 +149,10 @@ class LogView:
         """Forget every batch after `index`, which must be a boundary."""
         assert self.is_boundary(index), f"cut at {index}, which is inside a batch"
         count = bisect_right(self._ends, index)
-        for end in self._ends[max(count, self._cache_first) :]:
-            self._cache_bytes -= len(self._cache.pop(end).data)
+        for position in range(max(count, self._cache_first), len(self._cache)):
+            self._drop(position)
         self._cache_first = min(self._cache_first, count)
+        del self._cache[count:]
         del self._ends[count:]
         del self._times[count:]
         runs = bisect_right(self._run_starts, index)
@@ -163,8 +167,8 @@ class LogView:
         """Forget every batch up to `index`, a boundary. Costs in proportion to what goes."""
         assert self.is_boundary(index), f"start at {index}, which is no boundary of the log"
         count = bisect_right(self._ends, index)
-        for end in self._ends[self._cache_first : count]:
-            self._cache_bytes -= len(self._cache.pop(end).data)
+        for position in range(self._cache_first, count):
+            self._drop(position)
         self._cache_first = max(self._cache_first, count)
         self.start_term, self.start_log_time = self.term_at(index), self.log_time_at(index)
         runs = bisect_right(self._run_starts, index)
@@ -185,6 +189,7 @@ class LogView:
         Until then the ends of what is gone stay before the others. They lie below every index that
         is looked up, so nothing that is found depends on them.
         """
+        del self._cache[:count]
         del self._ends[:count]
         del self._times[:count]
         self._cache_first -= count
@@ -197,7 +202,7 @@ class LogView:
         self.configuration_batches = []
         self._ends, self._times = array("Q"), array("Q")
         self._run_starts, self._run_terms = [], []
-        self._cache, self._cache_first, self._cache_bytes = {}, 0, 0
+        self._cache, self._cache_first, self._cache_bytes = [], 0, 0
         self._keep_after = index
 
     def applied(self, index: int) -> None:
@@ -212,11 +217,14 @@ class LogView:
     def _evict(self) -> None:
         """Drop the oldest cached batches that are applied, down to the limit."""
         while self._cache_bytes > self._cache_limit:
-            end = self._ends[self._cache_first]
-            if end > self._keep_after:
+            if self._ends[self._cache_first] > self._keep_after:
                 return
-            self._cache_bytes -= len(self._cache.pop(end).data)
+            self._drop(self._cache_first)
             self._cache_first += 1
+
+    def _drop(self, position: int) -> None:
+        self._cache_bytes -= len(self._cache[position].data) + BATCH_OVERHEAD_BYTES
+        self._cache[position] = _DROPPED
 
     # -- terms and boundaries ------------------------------------------------------------------
 
@@ -282,15 +290,13 @@ class LogView:
         position = bisect_left(self._ends, index)
         if position < self._cache_first:
             return None
-        cache = self._cache
-        first = cache[self._ends[position]]
+        first = self._cache[position]
         assert first.first_index == index, f"{index} is inside batch {first.first_index}"
         found = [first]
         if first.last_index == self.last_index:
             return found
         size_bytes = len(first.data)
-        for end in self._ends[position + 1 : position + count_max]:
-            batch = cache[end]
+        for batch in self._cache[position + 1 : position + count_max]:
             size_bytes += len(batch.data)
             if size_bytes > bytes_max:
                 break
@@ -301,7 +307,8 @@ class LogView:
         """Return the batch that holds `index`; None when it is not in memory (ask the storage)."""
         if not self.start_index < index <= self.last_index:
             return None
-        return self._cache.get(self._ends[bisect_left(self._ends, index)])
+        position = bisect_left(self._ends, index)
+        return self._cache[position] if position >= self._cache_first else None
 
     def slice(self, first: int, last: int) -> list[Batch] | None:
         """Return the batches that hold first..last; None when one of them is not in memory."""
@@ -311,8 +318,7 @@ class LogView:
         start = bisect_left(self._ends, first)
         if start < self._cache_first:
             return None
-        cache = self._cache
-        return [cache[end] for end in self._ends[start : bisect_left(self._ends, last) + 1]]
+        return self._cache[start : bisect_left(self._ends, last) + 1]
 
     def _first_of(self, position: int) -> int:
         return self._ends[position - 1] + 1 if position else self.first_index

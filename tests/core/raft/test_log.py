@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.raft import LogView
 from tests.core.raft.network import voters
 from tests.core.raft.single import batches, configuration_batch
 
-CACHE_BYTES = 150
+CACHE_BYTES = 800
 
 
 class LogAgainstList(RuleBasedStateMachine):
@@ -162,7 +164,7 @@ def test_what_is_not_applied_is_never_dropped() -> None:
 
 def test_recovery_keeps_only_the_end_in_memory() -> None:
     made = batches(*[(1, 1)] * 50)
-    log = LogView.recovered(0, 0, made, cache_bytes=200)
+    log = LogView.recovered(0, 0, made, cache_bytes=1000)
     assert log.get(1) is None
     assert log.get(50) == made[-1]
     assert log.last_index == 50
@@ -227,3 +229,19 @@ def test_configurations_follow_the_log(keep: int) -> None:
         log.append(configuration_batch(voters(index), 1, index))
     log.truncate_after(keep)
     assert [b.first_index for b in log.configuration_batches] == list(range(1, keep + 1))
+
+
+@pytest.mark.parametrize("payload_bytes", [1, 100, 5000])
+def test_the_limit_of_the_cache_bounds_memory_however_small_batches_are(payload_bytes: int) -> None:
+    limit, count = 1 << 20, 10_000
+    log = LogView(cache_bytes=limit)
+    tracemalloc.start()
+    try:
+        for index in range(1, count + 1):
+            sent = encode_batch(1, index, index, [Group(Kind.COMMANDS, 1, bytes(payload_bytes))])
+            log.append(decode_batch(sent.data))
+            log.applied(index)
+        used, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert 0.8 * limit < used < limit + 32 * count  # three words stay for each batch of the log
