@@ -34,8 +34,13 @@ ROOTS: tuple[tuple[str, type], ...] = (("", NodeConfig), ("client", ClientConfig
 """Which class stands at which table of the file: a node's own settings at the top, a client's under
 [client]."""
 ENV_PREFIX = "FOLKMOOT_"
-ENV_OTHERS = frozenset({"URL", "CONFIG", "TOKEN", "LOCK", "ELECTION"})
-"""Variables of ours that are not settings."""
+ENV_OTHERS = frozenset(
+    {"URL", "TEST_URL", "CONFIG", "HISTORY"}
+    | {"TOKEN", "LOCK", "ELECTION", "SEMAPHORE", "QUEUE", "VALUE", "ATTEMPT", "DUE"}
+)
+"""Variables of ours that are not settings: those that users set, and those that the command line
+gives to the programs that it runs.
+"""
 # Kubernetes puts such variables into every container of a namespace with a service named
 # "folkmoot...".
 _ENV_KUBERNETES = re.compile(

@@ -1,5 +1,7 @@
 """Configuration: precedence, origins, and what is said about what is wrong."""
 
+import re
+
 import attrs
 import pytest
 
@@ -210,3 +212,12 @@ def test_what_is_shown_can_be_read_again() -> None:
 
 def test_there_is_no_second_list_of_settings() -> None:
     assert "heartbeat_s" not in vars(config_sources)
+
+
+def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:
+    """Or a command under `folkmoot work` or `cron` could not open the cluster itself."""
+    sources = (Path(__file__).parents[1] / "folkmoot").rglob("*.py")
+    text = "".join(path.read_text(encoding="utf-8") for path in sources)
+    names = set(re.findall(r'"(FOLKMOOT_[A-Z_]+)"', text))
+    assert "FOLKMOOT_DUE" in names
+    from_environment(dict.fromkeys(names, "1"))
