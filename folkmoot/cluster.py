@@ -16,7 +16,7 @@ import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
 from contextvars import ContextVar
 from functools import wraps
 from inspect import iscoroutinefunction
@@ -210,6 +210,11 @@ class Cluster:
         """Run the client, and the node where it is embedded, until `close`."""
         node = None
         async with AsyncExitStack() as stack:
+            if path := os.environ.get("FOLKMOOT_HISTORY"):
+                from folkmoot.history.recorder import FileRecorder
+
+                recorder = FileRecorder(path, self._client.core, self._client.name)
+                self._client.recorder = stack.enter_context(closing(recorder))
             if self._addresses is not None:
                 transport = await stack.enter_async_context(self._transport())
                 self._client.use(self._addresses, transport)

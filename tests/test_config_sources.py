@@ -1,6 +1,7 @@
 """Configuration: precedence, origins, and what is said about what is wrong."""
 
 import re
+from pathlib import Path
 
 import attrs
 import pytest

@@ -28,7 +28,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Look": {
         "status": ("folkmoot.cli.status:status", "Show members, leader, lag and load."),
-        "check": ("folkmoot.cli.check:check", "Say whether all is well, for monitoring."),
+        "check": ("folkmoot.cli.check:check", "Check a cluster, or a recorded history."),
         "doctor": ("folkmoot.cli.doctor:doctor", "Examine a machine or cluster; say what to do."),
         "debug": ("folkmoot.cli.doctor:debug", "Gather what a maintainer needs into a file."),
         "ls": ("folkmoot.cli.resources:ls", "List resources."),

@@ -1,12 +1,18 @@
-"""`folkmoot check`: one line and an exit code, as Nagios, Icinga and their kin expect them."""
+"""`folkmoot check`: one line and an exit code, as Nagios, Icinga and their kin expect them.
+
+With files it checks a recorded history instead: see `check_history.py`.
+"""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
 
 import click
 
+from folkmoot.cli.argument_types import SECONDS
 from folkmoot.cli.options import CliCommand, Options
 from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
 from folkmoot.views.problems import (
@@ -31,10 +37,22 @@ class _Plugin(CliCommand):
 
 
 @click.command(cls=_Plugin)
+@click.argument("files", nargs=-1, type=click.Path(path_type=Path))
 @click.option("--warning", multiple=True, metavar="NAME=N", help="Warn at this value.")
 @click.option("--critical", multiple=True, metavar="NAME=N", help="Be critical at this value.")
+@click.option("--html", type=click.Path(path_type=Path), help="FILES: draw what was found.")
+@click.option("--skew", type=SECONDS, help="FILES: how far the clocks of machines may differ.")
+@click.option("--seconds", type=SECONDS, help="FILES: the time for each resource.  [default: 60]")
+@click.option("--black-box", is_flag=True, help="FILES: allow orders other than that of the log.")
 @click.pass_obj
-def check(options: Options, warning: tuple[str, ...], critical: tuple[str, ...]) -> int:
+def check(
+    options: Options,
+    /,
+    files: tuple[Path, ...],
+    warning: tuple[str, ...],
+    critical: tuple[str, ...],
+    **of_files: Any,
+) -> int:
     """Say in a line whether all is well. Exits with 0 OK, 1 WARNING, 2 CRITICAL or 3 UNKNOWN.
 
     It is critical without a leader, and while that refuses writes. The limits, each N or none:
@@ -47,9 +65,28 @@ def check(options: Options, warning: tuple[str, ...], critical: tuple[str, ...])
       disk         MB left above the reserve          500
       certificate  days left                           21         3
 
+    With FILES that clients have recorded, it checks that every answer in them could have come from
+    one correct server. Exits with 0 linearizable, 2 violation or 3 undecided.
+
     \b
       folkmoot check --warning disk=5000 --critical down=2
+      FOLKMOOT_HISTORY=run.ndjson python app.py; folkmoot check run.ndjson
     """
+    try:
+        if files and (warning or critical):
+            raise UsageError("--warning and --critical are for a running cluster: give no FILES")
+        if files:
+            from folkmoot.cli.check_history import check_files
+
+            return check_files(options.out, files, **of_files)
+        if any(of_files.values()):
+            raise UsageError("these options are for a recorded history: name its FILES")
+    except UsageError as error:
+        return _report(options, [(State.UNKNOWN, str(error), "")], [])
+    return _check_cluster(options, warning, critical)
+
+
+def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[str, ...]) -> int:
     from folkmoot.cli import running
     from folkmoot.cli.members import look
     from folkmoot.url import addresses_of

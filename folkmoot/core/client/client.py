@@ -39,7 +39,7 @@ from folkmoot.core.client.resource import (
     ResourceHandle,
     ResourceListener,
 )
-from folkmoot.core.client.telemetry import ObservedHandle, Telemetry
+from folkmoot.core.client.telemetry import ObservedHandle, Recorder, Telemetry
 from folkmoot.core.client_frames import SECRET_BYTES
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import (
@@ -102,13 +102,16 @@ class Client:
         self.random = rng or random.Random()
         self.telemetry: Telemetry | None = None
         """Set it before the first resource is asked for."""
+        self.recorder: Recorder | None = None
+        """Set it before the client is entered."""
+        self.name = (self.config.name or default_name())[:_NAME_CHARACTERS_MAX]
         self._transport = transport
         self.core = SessionClient(
             addresses,
             self.config,
             self.random,
             lambda: secrets.token_bytes(SECRET_BYTES),
-            (self.config.name or default_name())[:_NAME_CHARACTERS_MAX],
+            self.name,
         )
         self._resources: weakref.WeakValueDictionary[tuple[str, str], ResourceHandle] = (
             weakref.WeakValueDictionary()
@@ -415,6 +418,8 @@ class Client:
         if self.collector is not None:
             raise UsageError(f"{call.target!r}: a read cannot be done together with commands")
         self._check_room(call, len(core.reads.queued))
+        if self.recorder is not None:
+            call.began = self.recorder.now()
         core.read(call)
         if not self._is_turn_asked:
             self._is_turn_asked = True
@@ -532,6 +537,8 @@ class Client:
         return now
 
     def _perform(self, effects: SessionEffects) -> None:
+        if self.recorder is not None and not self._home.is_fork:
+            self.recorder.record(effects)
         if effects.send:
             self._attachments.send(effects.send)
         if (effects.connect or effects.disconnect) and self._attachments.perform(effects):

@@ -187,7 +187,9 @@ class Call(Awaited, Command, Generic[R]):
 class ReadCall(Awaited, Query):
     """A read that a task waits for."""
 
-    __slots__ = ("_client", "waiter")
+    __slots__ = ("_client", "began", "waiter")
+    began: int
+    """When it was issued; set only while a history is recorded."""
 
     def __init__(
         self,

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager
 from typing import Any, Protocol, TypeVar
 
 from folkmoot.core.client.resource import Call, ResourceHandle, name_of
+from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.types import Duration
 
 R = TypeVar("R")
@@ -40,6 +41,16 @@ class Telemetry(Protocol):
 
     def ended(self, claim: Claim) -> None:
         """It was released or lost, or the claim was given up."""
+
+
+class Recorder(Protocol):
+    """Writes the client's history down (see `folkmoot/history`). It must not raise."""
+
+    def now(self) -> int:
+        """Return the time on the history's clock."""
+
+    def record(self, effects: SessionEffects) -> None:
+        """Write down a turn of the client, before its effects are carried out."""
 
 
 class ObservedCall(Call[R]):

@@ -1,0 +1,135 @@
+"""Checks each resource of a history against its model, and says what was found."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+
+import attrs
+
+from folkmoot.core.errors import UsageError
+from folkmoot.history.calls import FENCED, Call, Resource
+from folkmoot.history.models import MODELS
+from folkmoot.history.models.part import Part
+from folkmoot.history.reading import MALFORMED, History
+from folkmoot.history.search import Result, Verdict, search
+
+FINDINGS_MAX = 10
+"""Of each verdict: one bug often shows in many keys."""
+SECONDS = 60.0
+
+
+@attrs.frozen
+class Finding:
+    """A part of a resource for which no order was found."""
+
+    resource: Resource
+    part: Part
+    result: Result
+
+    @property
+    def title(self) -> str:
+        """Which part of which resource."""
+        label = self.part.label and f", {self.part.label}"
+        return f"{self.resource.type_name} {self.resource.name!r}{label}"
+
+    def sentences(self) -> Iterator[str]:
+        """Say what does not fit."""
+        result = self.result
+        assert result.stuck is not None, f"{self.title} has an order"
+        if result.verdict is Verdict.UNDECIDED:
+            yield "The search ran out of time or memory; --seconds gives it more time."
+        if result.overtaken is not None:
+            yield f"This had returned: {_cited(result.overtaken.call)}"
+            yield f"This began after it, yet is earlier in the log: {_cited(result.stuck.call)}"
+            return
+        if result.order:
+            yield f"The last that fits: {_cited(result.order[-1][0].call)}"
+        yield f"The state is then: {self.part.describe(result.state)}"
+        if result.verdict is Verdict.VIOLATION:
+            yield f"This cannot follow: {_cited(result.stuck.call)}"
+
+
+@attrs.define
+class Tally:
+    """The figures of one type of resource."""
+
+    resources: int = 0
+    calls: int = 0
+    checked: int = 0
+    """Calls whose answers a model has used."""
+    unknown: int = 0
+    """Calls whose outcome is unknown."""
+    verdict: Verdict = Verdict.LINEARIZABLE
+
+
+@attrs.define
+class Report:
+    """The outcome of checking a history."""
+
+    tallies: dict[str, Tally] = attrs.field(factory=dict)
+    findings: list[Finding] = attrs.field(factory=list)
+
+    @property
+    def verdict(self) -> Verdict:
+        """The worst of all. Where nothing could be checked, nothing is decided."""
+        verdicts = [tally.verdict for tally in self.tallies.values() if tally.checked]
+        return max(verdicts, default=Verdict.UNDECIDED)
+
+
+def check(
+    history: History,
+    *,
+    in_log_order: bool = True,
+    seconds: float = SECONDS,
+    progress: Callable[[int], None] = lambda calls: None,
+) -> Report:
+    """Check all resources, each for at most so many seconds of processor time.
+
+    Raises UsageError for arguments or answers of a shape that the primitive does not have.
+    """
+    report, done = Report(), 0
+    for resource in history.resources:
+        end = time.process_time() + seconds
+
+        def should_stop(end: float = end, done: int = done) -> bool:
+            progress(done)
+            return time.process_time() > end
+
+        try:
+            _check(resource, report, should_stop, in_log_order=in_log_order)
+        except MALFORMED as error:
+            raise UsageError(
+                f"{resource.type_name} {resource.name!r} has a call or an answer of a wrong shape "
+                f"({type(error).__name__}: {error}): unless the file was edited, please report this"
+            ) from error
+        done += len(resource.calls)
+    return report
+
+
+def _check(
+    resource: Resource, report: Report, should_stop: Callable[[], bool], *, in_log_order: bool
+) -> None:
+    tally = report.tallies.setdefault(resource.type_name, Tally())
+    model, used = MODELS.get(resource.type_name), set[str]()
+    for part in model(resource) if model else ():
+        result = search(
+            part.starts, part.operations, in_log_order=in_log_order, should_stop=should_stop
+        )
+        used.update(one.call.place for one in part.operations if one.call.is_answered)
+        tally.verdict = max(tally.verdict, result.verdict)
+        alike = sum(one.result.verdict is result.verdict for one in report.findings)
+        if result.verdict is not Verdict.LINEARIZABLE and alike < FINDINGS_MAX:
+            report.findings.append(Finding(resource, part, result))
+        if result.verdict is Verdict.UNDECIDED and should_stop():
+            break
+    own = [call for call in resource.calls if call.name != FENCED]
+    tally.resources += 1
+    tally.calls += len(own)
+    tally.checked += sum(call.place in used for call in own)
+    tally.unknown += sum(not call.is_answered for call in own)
+
+
+def _cited(call: Call) -> str:
+    index = f", log index {call.index}" if call.is_answered else ""
+    return f"{call} by {call.client} ({call.place}{index})"

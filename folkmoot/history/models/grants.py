@@ -1,0 +1,178 @@
+"""Locks, semaphores, elections and schedules: who holds how much, under which token.
+
+A grant happens between the claim and the answer or event that brought its token. It ends when it is
+given back or taken away, or with its session. Grants of which no client has heard are left out:
+they only keep others waiting.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource
+from folkmoot.history.models.part import Part, becomes, session_end
+
+EVERYTHING = 1 << 31
+"""What a writer takes of a read-write lock."""
+
+
+class Held(NamedTuple):
+    """The state of all of them."""
+
+    size: int
+    last_token: int = 0
+    shares: tuple[tuple[int, int], ...] = ()
+    """Each holder's token, and how much it has."""
+
+    def __str__(self) -> str:
+        holders = ", ".join(f"token {token}" for token, _ in self.shares)
+        return f"held by {holders}" if holders else f"free, the last token was {self.last_token}"
+
+
+def _grant(held: Held, token: int, share: int, may_be_inherited: bool) -> Iterator[Held]:
+    shares = (*held.shares, (token, share))
+    # The token of a grant that was handed over is drawn before a task asks for it.
+    is_token_right = token > held.last_token or may_be_inherited
+    if is_token_right and sum(one for _, one in shares) <= held.size:
+        yield Held(held.size, max(token, held.last_token), shares)
+
+
+def _keep(held: Held, token: int, most: int) -> Iterator[Held]:
+    """A holder keeps at most so much: with 0 its grant ends."""
+    shares = dict(held.shares)
+    if token in shares:
+        shares[token] = min(shares[token], most)
+        yield held._replace(shares=tuple(one for one in shares.items() if one[1]))
+
+
+def _holds(held: Held, token: int) -> Iterator[Held]:
+    return _keep(held, token, EVERYTHING)
+
+
+def _listed(held: Held, least: frozenset[int], most: frozenset[int]) -> Iterator[Held]:
+    if least <= dict(held.shares).keys() <= most:
+        yield held
+
+
+def _resize(held: Held, size: int) -> Iterator[Held]:
+    yield held._replace(size=size)
+
+
+def _may_vacate(held: Held) -> Iterator[Held]:
+    yield from (held, held._replace(shares=()))
+
+
+def _token(claim: Call) -> int:
+    """Return the token that a claim was granted, as far as its client knows; else 0."""
+    match claim.name, claim.event, claim.output:
+        case (
+            (_, Call(output=(token, *_)), _)
+            | ("campaign", _, (_, token))
+            | ("drain", _, (token, _))
+            | (_, _, int(token))
+        ):
+            return int(token)
+    return 0
+
+
+def _share(type_name: str, claim: Call) -> int:
+    if type_name == "semaphore":
+        return int(claim.output[1] if claim.name == "drain" else claim.arg(2, 1))
+    return EVERYTHING if type_name == "read_write_lock" and claim.arg(2) else 1
+
+
+def _size(resource: Resource) -> int:
+    if resource.type_name == "semaphore":
+        return max(resource.settings("permits", 1)) if resource.is_new else EVERYTHING
+    return EVERYTHING if resource.type_name == "read_write_lock" else 1
+
+
+def holders(resource: Resource) -> Iterator[Part]:
+    """No more is held than there is, tokens rise, and only a holder's fenced writes succeed."""
+    size = _size(resource)
+    part = Part("", [Held(size)], str)
+    claims: dict[int, Call] = {}
+    for call in resource.effective("acquire", "drain", "campaign", "fire"):
+        if token := _token(call):
+            claims[token], share = call, _share(resource.type_name, call)
+            is_heir = call.session.has_taken_over
+            part.add(call.event or call, _grant, token, share, is_heir, rank=token)
+    _add_ends(part, resource, claims)
+    _add_sightings(part, resource, claims)
+    for call in resource.effective("keep", "downgrade"):
+        if call.args[0] in claims:
+            part.add(call, _keep, call.args[0], call.arg(1, 1))
+    for call in resource.effective("resize"):
+        # Back at its first size an idle semaphore is dropped, and the next client makes it anew.
+        is_first_size = not resource.is_new or call.args[0] in resource.settings("permits", 1)
+        part.add(call, _resize, size if is_first_size else call.args[0])
+    for call in resource.effective(DELETED):
+        part.add(call, becomes, Held(size))
+    yield part
+
+
+def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
+    by_request = {(claim.session, claim.args[0]): token for token, claim in claims.items()}
+    unreleased = dict(claims)
+    for call in resource.effective("release", "withdraw", "break_lock", "evict", "resign"):
+        if call.output == 0:
+            continue  # there was nothing to end
+        if call.name == "withdraw":
+            token = by_request.get((call.session, call.args[0]))
+        elif call.name == "break_lock":
+            token = call.output
+        elif call.name == "release" or resource.type_name != "election":
+            token = call.args[0]
+        else:
+            token = UNKNOWN  # it names candidates, and the leader may be one of them
+        if token is UNKNOWN:
+            part.add(call, _may_vacate)
+        elif token in claims:
+            part.add(call, _keep, token, 0)
+            if call.is_answered:
+                unreleased.pop(token, None)
+    for token, claim in unreleased.items():
+        part.add(session_end(claim), _keep, token, 0)
+
+
+def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
+    for call in resource.effective(FENCED, "extend", "proclaim"):
+        if call.args[0] in claims:
+            part.add(call, _holds, call.args[0])
+    # An heir is listed as the holder before one of its tasks has claimed the grant.
+    certain = {token for token, claim in claims.items() if not claim.session.has_taken_over}
+    for call in resource.effective("leader", "describe"):
+        if resource.type_name == "election":
+            leader = call.output if call.name == "leader" else call.output["leader"]
+            rows = [leader] if leader else []
+        elif len(rows := call.output["holders"]) < call.output["holding"]:
+            continue
+        tokens = frozenset(row[0] for row in rows)
+        part.add(call, _listed, tokens & certain, tokens)
+
+
+def _fire(fired_ms: int, due_ms: int) -> Iterator[int]:
+    if due_ms > fired_ms:
+        yield due_ms
+
+
+def _unfire(fired_ms: int, due_ms: int) -> Iterator[int]:
+    yield 0 if fired_ms == due_ms else fired_ms
+
+
+def schedule(resource: Resource) -> Iterator[Part]:
+    """Runs exclude one another, and each occurrence fires once unless it is withdrawn."""
+    yield from holders(resource)
+    part = Part("occurrences", [0], "fired up to {} ms".format)
+    fired = {(call.session, call.args[0]): call for call in resource.effective("fire")}
+    for call in filter(_token, fired.values()):
+        part.add(call, _fire, call.args[1])
+    for call in resource.effective("withdraw"):
+        if call.output and (firing := fired.get((call.session, call.args[0]))):
+            part.add(call, _unfire, firing.args[1])
+    for call in resource.effective("forget", DELETED):
+        part.add(call, becomes, 0)
+    yield part

@@ -1,0 +1,272 @@
+"""The map and all that is built on it: each key is a register with a version.
+
+A call about several keys counts for each of them. A key with a time to live, or with an owner, may
+be gone at any moment.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+from folkmoot.history.calls import DELETED, NEVER, UNKNOWN, Call, Resource, shown
+from folkmoot.history.models.part import Part, field, fits
+from folkmoot.history.search import Operation, Rule
+from folkmoot.transport.codec import pack
+
+ANY_VERSION = KEEP_TTL = -1
+DELETED_AT_ONCE = 1000
+"""`delete_prefix` stops after so many keys."""
+_TOP = "\U0010ffff" * 4
+"""Sorts behind the keys."""
+
+
+class Entry(NamedTuple):
+    """The state of a key that is there; None is that of one that is not."""
+
+    value: Any = UNKNOWN
+    version: Any = UNKNOWN
+    expires: bool = False
+    is_owned: bool = False
+
+
+PRESENT = Entry()
+
+
+class _Range(NamedTuple):
+    """An operation on every key from `low` up to, but without, `high`."""
+
+    low: str
+    high: str
+    operation: Operation
+    excepted: Container[str]
+
+
+def _see(entry: Entry | None, seen: Entry | None) -> Iterator[Entry | None]:
+    """The key was found to be so. With UNKNOWN, nobody has looked."""
+    if seen is UNKNOWN:
+        yield entry
+    elif seen is None:
+        if entry is None or entry.expires or entry.is_owned:
+            yield None
+    elif entry is not None and fits(entry.value, seen.value) and fits(entry.version, seen.version):
+        value = seen.value if entry.value is UNKNOWN else entry.value
+        version = seen.version if entry.version is UNKNOWN else entry.version
+        yield Entry(value, version, entry.expires, entry.is_owned)
+
+
+def _differs(entry: Entry | None, value: Any) -> Iterator[Entry | None]:
+    yield from [entry] if entry is not None and entry.value != value else _see(entry, None)
+
+
+def _write(
+    entry: Entry | None, seen: Entry | None, value: Any, version: Any, ttl: int = 0, owner: int = 0
+) -> Iterator[Entry]:
+    for found in _see(entry, seen):
+        old = found or PRESENT
+        if UNKNOWN in (old.version, version) or old.version < version:
+            expires = old.expires if ttl == KEEP_TTL else ttl > 0
+            yield Entry(value, version, expires, old.is_owned or bool(owner))
+
+
+def _remove(entry: Entry | None, seen: Entry | None) -> Iterator[None]:
+    for _ in _see(entry, seen):
+        yield None
+
+
+def _may_remove(entry: Entry | None) -> Iterator[Entry | None]:
+    yield from (entry, None)
+
+
+def _touch(entry: Entry | None, ttl: int) -> Iterator[Entry]:
+    if entry is not None:
+        yield entry._replace(expires=ttl > 0)
+
+
+def _add(entry: Entry | None, amount: int, total: Any, version: Any) -> Iterator[Entry]:
+    for old in (entry, *_see(entry, None)):
+        before = 0 if old is None else _number(old.value)
+        after = total if before is UNKNOWN else before + amount
+        if fits(after, total) and (after is UNKNOWN or abs(after) <= 1 << 63):
+            value = UNKNOWN if after is UNKNOWN else pack(after)
+            yield from _write(old, UNKNOWN, value, version, KEEP_TTL)
+
+
+def _number(value: Any) -> Any:
+    text = shown(value)
+    return int(text) if text.removeprefix("-").isdecimal() else UNKNOWN
+
+
+def _with_value(value: Any) -> Any:
+    return value if value is None or value is UNKNOWN else Entry(value)
+
+
+def _with_version(version: int) -> Any:
+    return {ANY_VERSION: UNKNOWN, 0: None}.get(version, Entry(version=version))
+
+
+def _describe(entry: Entry | None) -> str:
+    return "absent" if entry is None else f"{shown(entry.value)}, version {entry.version!r}"
+
+
+def by_key(resource: Resource) -> Iterator[Part]:
+    """Yield a part for each key that the history names."""
+    keys = _Keys()
+    for call in resource.calls:
+        if call.error:
+            keys.refusal(call)
+        elif call.is_read:
+            keys.read(call)
+        else:
+            keys.write(call)
+            keys.removal(call)
+    starts = [None if resource.is_new else Entry(expires=True, is_owned=True)]
+    for key, own in keys.operations.items():
+        yield Part(f"key {key!r}", starts, _describe, own + keys.ranges_over(key))
+
+
+class _Keys:
+    """Sorts calls by the keys that they are about."""
+
+    def __init__(self) -> None:
+        self.operations: defaultdict[str, list[Operation]] = defaultdict(list)
+        self._ranges: list[_Range] = []
+
+    def write(self, call: Call) -> None:
+        key, value, output = call.arg(0), call.arg(1), call.output
+        add = partial(self._add, call)
+        match call.name:
+            case "set":
+                seen = _with_version(call.arg(3, ANY_VERSION))
+                add(key, _write, seen, value, output, call.arg(2, 0), call.arg(4, 0))
+            case "get_and_set":
+                seen = _with_value(field(output, 1))
+                add(key, _write, seen, value, field(output, 0), call.arg(2, 0))
+            case "create" | "grow" if output is None:
+                add(key, _see, PRESENT)
+            case "create":
+                add(key, _write, None, value, output, *call.args[2:])
+            case "grow":
+                add(key, _write, None, value, output, 0, call.arg(2, 0))
+            case "replace" if output is None and call.arg(3) is not None:
+                add(key, _differs, call.arg(3))
+            case "replace" | "touch" if output is None:
+                add(key, _see, None)
+            case "replace":
+                add(key, _write, _with_value(call.arg(3)) or PRESENT, value, output, call.arg(2, 0))
+            case "touch":
+                add(key, _touch, call.arg(1, 0))
+            case "set_many":
+                for key, value in call.args[0].items():
+                    add(key, _write, UNKNOWN, value, output, call.arg(1, 0))
+            case "add":
+                add(key, _add, value, field(output, 0), field(output, 1))
+            case "join":
+                name = _member(call, call.arg(2, 0))
+                add(name, _write, UNKNOWN, value, field(output, 1), 0, True)
+            case "check":
+                add(key, _see, _with_version(value))
+
+    def removal(self, call: Call) -> None:
+        key, output = call.arg(0), call.output
+        match call.name:
+            case "delete" | "cut" if output is None:
+                self._add(call, key, _see, None)
+            case "delete":
+                version = call.arg(1, ANY_VERSION)
+                seen = PRESENT if version == ANY_VERSION else Entry(version=version)
+                self._add(call, key, _remove, seen)
+            case "cut":
+                self._add(call, key, _remove, PRESENT)
+                self._add_range(call, f"{key}/", f"{key}/{_TOP}", _remove, UNKNOWN)
+            case "pop":
+                self._add(call, key, _remove, _with_value(field(output, 1)))
+            case "leave" if output:
+                self._add(call, _member(call, call.arg(1, 0)), _remove, PRESENT)
+            case "delete_prefix" if field(output, 1) == DELETED_AT_ONCE:
+                self._add_range(call, key, key + _TOP, _may_remove)
+            case "delete_prefix":
+                self._add_range(call, key, key + _TOP, _remove, UNKNOWN)
+            case "pop_end" if call.is_answered:
+                found = None if output[1] is None else output[1:]
+                self._nearest(call, "", _TOP, found, _remove, ascends=not call.args[0])
+            case name if name in ("clear", "pop_end", DELETED):
+                self._add_range(call, "", _TOP, _remove, UNKNOWN)
+
+    def refusal(self, call: Call) -> None:
+        if call.error == "condition_failed" and call.name in ("set", "delete", "check"):
+            self._add(call, call.args[0], _see, _with_version(call.output))
+
+    def read(self, call: Call) -> None:
+        key, output = call.arg(0), call.output
+        match call.name:
+            case "get":
+                self._add(call, key, _see, _with_value(output))
+            case "entry":
+                self._add(call, key, _see, output and Entry(*output[:2]))
+            case "contains":
+                self._add(call, key, _see, PRESENT if output else None)
+            case "get_many":
+                for key, value in zip(call.args[0], output, strict=True):
+                    self._add(call, key, _see, _with_value(value))
+            case "page":
+                self._page(call)
+            case "nearest":
+                _, ascends, is_inclusive = call.args
+                low, high = "", _TOP
+                if key is not None and ascends:
+                    low = key if is_inclusive else key + "\0"
+                elif key is not None:
+                    high = key + "\0" if is_inclusive else key
+                self._nearest(call, low, high, output, _see, ascends=ascends)
+
+    def ranges_over(self, key: str) -> list[Operation]:
+        """Return the operations on ranges that matter to a key.
+
+        Before it is first named, and once it has last been found absent, they say nothing new.
+        """
+        own = [one.call for one in self.operations[key]]
+        first, last = min(call.began for call in own), max(call.ended for call in own)
+        found = [
+            operation
+            for low, high, operation, excepted in self._ranges
+            if low <= key < high and operation.call.ended >= first and key not in excepted
+        ]
+        later = [one.call for one in found if one.call.began > last and one.rule is _see]
+        end = min((call.ended for call in later), default=NEVER)
+        return [one for one in found if one.call.began <= end]
+
+    def _page(self, call: Call) -> None:
+        (prefix, start, stop, *_), (keys, values, has_more) = call.args, call.output
+        for at, key in enumerate(keys):
+            self._add(call, key, _see, Entry(values[at]) if values else PRESENT)
+        high = prefix + _TOP if stop is None else min(prefix + _TOP, stop)
+        if has_more:
+            high = max(keys, default="")
+        absent = Operation(call, _see, (None,))
+        self._ranges.append(_Range(max(prefix, start), high, absent, frozenset(keys)))
+
+    def _nearest(
+        self, call: Call, low: str, high: str, found: Any, rule: Rule, *, ascends: bool
+    ) -> None:
+        """`found` was the first key and value of a range, or the last."""
+        if found is not None:
+            key, value = found
+            self._add(call, key, rule, Entry(value))
+            low, high = (low, key) if ascends else (key + "\0", high)
+        self._add_range(call, low, high, _see, None)
+
+    def _add(self, call: Call, key: str, rule: Rule, *args: Any) -> None:
+        self.operations[key].append(Operation(call, rule, args))
+
+    def _add_range(self, call: Call, low: str, high: str, rule: Rule, *args: Any) -> None:
+        self._ranges.append(_Range(low, high, Operation(call, rule, args), ()))
+
+
+def _member(call: Call, request: int) -> str:
+    name: str = call.args[0]
+    return name if name and not name.endswith("/") else f"{name}{call.session.id}.{request}"

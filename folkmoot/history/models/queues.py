@@ -1,0 +1,128 @@
+"""The queue: the life of each item, and the order in which items are first delivered.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+from folkmoot.core.choice import NUMBER_BITS
+from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource
+from folkmoot.history.models.part import Part, becomes, equals, field, fits, perhaps, session_end
+
+ABSENT, READY, DONE = "not put", "ready", "acknowledged"
+"""The states of an item. While it is worked on, its state is the worker's token."""
+
+
+class Delivery(NamedTuple):
+    """An item as a worker got it."""
+
+    call: Call
+    token: int
+    item: int
+    value: Any
+
+
+def _delivery(take: Call) -> Delivery | None:
+    if take.event:
+        token, item, _, value = take.event.output[1]  # an event leaves a long value out
+        return Delivery(take.event, token, item, UNKNOWN if value is None else value)
+    if take.is_answered and take.output[0]:
+        token, item, _, value = take.output
+        return Delivery(take, token, item, value)
+    return None
+
+
+def _move(state: object, before: object, after: object, is_right: bool = True) -> Iterator[object]:
+    if state == before and is_right:
+        yield after
+
+
+def queue(resource: Resource) -> Iterator[Part]:
+    """An item has one worker at a time, none once it is acknowledged, and is not passed over."""
+    yield _order(resource)
+    deliveries = [one for call in resource.effective("take") if (one := _delivery(call))]
+    puts = {call.output: call for call in resource.effective("put") if call.is_answered}
+    possible = {call.args[0] for call in resource.effective("put") if not call.is_answered}
+    items: dict[int, Part] = {}
+    for number, put in puts.items():
+        items[number] = Part(f"item {number}", [ABSENT], _describe)
+        items[number].add(put, _move, ABSENT, READY)
+    for call, token, number, value in deliveries:
+        values = [puts[number].args[0]] if number in puts else possible
+        is_old = number not in puts and not resource.is_new
+        was_put = is_old or any(fits(value, one) for one in values)
+        item = items.setdefault(number, Part(f"item {number}", [READY], _describe))
+        item.add(call, _move, READY, token, was_put, rank=token)
+        item.add(session_end(call), _move, token, READY)
+    by_token = {one.token: one for one in deliveries}
+    by_request = {(one.call.session, one.call.args[0]): one for one in deliveries}
+    for call in resource.effective("ack", "nack", FENCED):
+        if one := by_token.get(call.args[0]):
+            after = {"ack": DONE, "nack": READY, FENCED: one.token}[call.name]
+            items[one.item].add(call, _move, one.token, after)
+    for call in resource.effective("withdraw"):
+        if call.output and (one := by_request.get((call.session, call.args[0]))):
+            items[one.item].add(call, _move, one.token, READY)
+    yield from items.values()
+
+
+def _describe(state: object) -> str:
+    return f"worked on under token {state}" if type(state) is int else str(state)
+
+
+# The state of the order has a bit for each item that waits for its first delivery; lowest first.
+
+
+def _put(waiting: int, place: int) -> Iterator[int]:
+    yield waiting | 1 << place
+
+
+def _discard(waiting: int, place: int) -> Iterator[int]:
+    yield waiting & ~(1 << place)
+
+
+def _deliver(waiting: int, place: int) -> Iterator[int]:
+    if not waiting & (1 << place) - 1:
+        yield from _discard(waiting, place)
+
+
+def _deliver_first(waiting: int) -> Iterator[int]:
+    yield waiting & waiting - 1
+
+
+def _order(resource: Resource) -> Part:
+    """Only items without delay and key count: the others may have to let later ones pass."""
+    puts = [one for one in resource.effective("put") if one.is_answered and not any(one.args[2:])]
+    puts.sort(key=lambda put: (-put.arg(1, 0), put.output))
+    places = {put.output: place for place, put in enumerate(puts)}
+
+    def describe(waiting: int) -> str:
+        first = (waiting & -waiting).bit_length() - 1
+        return f"item {puts[first].output} is next" if waiting else "no item waits"
+
+    part = Part("order", [0], describe)
+    for put in puts:
+        part.add(put, _put, places[put.output])
+    withdrawn = {
+        (call.session, call.args[0]) for call in resource.effective("withdraw") if call.is_answered
+    }
+    for call in resource.effective("take"):
+        request, one = call.args[0], _delivery(call)
+        is_one_of_several = request >> NUMBER_BITS  # of wait_any, which may be over already
+        if field(call.output, 0) == 0 and not is_one_of_several:
+            part.add(call, equals, 0)
+        if one is None:
+            still_waits = call.arg(1, True) and (call.session, request) not in withdrawn
+            if still_waits or not call.is_answered:
+                part.add(perhaps(call), _deliver_first)
+        elif one.item in places:
+            part.add(one.call, _deliver, places[one.item], rank=one.token)
+    for call in resource.effective("discard"):
+        if call.output and call.arg(0) in places:
+            part.add(call, _discard, places[call.args[0]])
+    for call in resource.effective(DELETED):
+        part.add(call, becomes, 0)
+    return part

@@ -1,0 +1,257 @@
+"""Reads what recorders have written, and sorts the calls by resource."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import attrs
+
+from folkmoot.core.errors import UsageError
+from folkmoot.history.calls import DELETED, FENCED, NEVER, UNKNOWN, Call, Digest, Resource, Session
+from folkmoot.history.recorder import FORMAT
+
+Line = dict[str, Any]
+MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
+"""What data of the wrong shape raises, here and in the models."""
+_REQUEST_AT = dict.fromkeys(
+    ("acquire", "campaign", "fire", "take", "wait", "wait_for", "enter", "leave"), 0
+) | {"consume": 1, "resume": 1}
+"""For each command that may wait: which argument is the number that its event will name."""
+
+
+@attrs.define
+class _Cluster:
+    resources: dict[tuple[str, str], Resource] = attrs.field(factory=dict)
+    by_id: dict[int, Resource] = attrs.field(factory=dict)
+    sessions: dict[int, Session] = attrs.field(factory=dict)
+    fenced: list[tuple[Call, int, int]] = attrs.field(factory=list)
+    """Commands, each with the resource id and the token of its fence."""
+
+    def resource(self, type_name: str, name: str) -> Resource:
+        if (type_name, name) not in self.resources:
+            self.resources[type_name, name] = Resource(str(type_name), str(name))
+        return self.resources[type_name, name]
+
+    def finish(self) -> list[Resource]:
+        """List with each resource what was done about it elsewhere."""
+        directory = self.resource("", "")
+        for call in directory.effective("take_over"):
+            call.session.has_taken_over = True
+        for call in directory.effective("delete"):
+            if resource := self.by_id.get(call.arg(0)):
+                resource.calls.append(attrs.evolve(call, name=DELETED, args=()))
+        for call, resource_id, token in self.fenced:
+            if call.is_answered and not call.error and (resource := self.by_id.get(resource_id)):
+                resource.calls.append(attrs.evolve(call, name=FENCED, args=(token,), event=None))
+        # Sessions and resources alike have the index of the entry that made them as their id.
+        beginning = min(self.sessions, default=NEVER)
+        new = set(self.by_id.values())
+        new -= {resource for number, resource in self.by_id.items() if number < beginning}
+        for resource in self.resources.values():
+            resource.is_new = resource in new
+        return [one for one in self.resources.values() if one is not directory and one.calls]
+
+
+@attrs.define
+class _Client:
+    name: str
+    cluster: _Cluster
+    clock_offset: int
+    unanswered: dict[int, tuple[Call, Resource, bool]] = attrs.field(factory=dict)
+    """Each with whether it is a part of a transaction."""
+    requests: dict[tuple[Resource, int], Call] = attrs.field(factory=dict)
+
+
+@attrs.frozen
+class History:
+    """The resources of all clusters that were recorded, and what a reader should know of them."""
+
+    resources: list[Resource]
+    notes: list[str]
+
+
+def read(paths: Iterable[Path], skew_s: float | None = None) -> History:
+    """Read the files of one run. Raises UsageError, which names the line.
+
+    `skew_s`: by how much the times of day of two machines may differ.
+    """
+    reader = _Reader(skew_s)
+    for path in paths:
+        try:
+            with path.open("rb") as file:
+                for number, text in enumerate(file, 1):
+                    reader.take(text, f"{path}:{number}")
+        except OSError as error:
+            raise UsageError(f"{path}: {error.strerror}; name a recorded history") from None
+    return reader.finish()
+
+
+class _Reader:
+    def __init__(self, skew_s: float | None) -> None:
+        self._skew_ns = None if skew_s is None else round(skew_s * 1e9)
+        self._clusters: defaultdict[str, _Cluster] = defaultdict(_Cluster)
+        self._clients: dict[str, _Client] = {}
+        self._names: Counter[str] = Counter()
+        self._clock_offsets: dict[str, int] = {}
+        self._stopped_at = NEVER
+        self._sequential_reads = 0
+        self._notes: list[str] = []
+
+    def take(self, text: bytes, place: str) -> None:
+        try:
+            if text.strip():
+                self._take(_decode(text.decode()), place)
+        except MALFORMED as error:
+            if text.endswith(b"\n") or not self._clients:
+                raise UsageError(
+                    f"{place} is no line of a history ({type(error).__name__}: {error}): "
+                    "give whole files that were recorded with FOLKMOOT_HISTORY"
+                ) from None
+            self._notes.append(f"{place} is cut off, and was left out")
+
+    def finish(self) -> History:
+        resources = [one for cluster in self._clusters.values() for one in cluster.finish()]
+        if self._stopped_at != NEVER:
+            self._notes.append("a file became full: what happened after that was left out")
+            for resource in resources:
+                _cut(resource, self._stopped_at)
+        if self._sequential_reads:
+            count = self._sequential_reads
+            self._notes.append(f"{count:,} sequential reads were left out: they may be stale")
+        return History(resources, self._notes)
+
+    def _take(self, line: Line, place: str) -> None:
+        if line["kind"] == "client":
+            self._introduce(line, place)
+            return
+        client = self._clients[line["client"]]
+        earliest = int(line.get("began", line["time"])) + client.clock_offset
+        latest = int(line["time"]) + client.clock_offset + (self._skew_ns or 0)
+        match line["kind"]:
+            case "call":
+                _command(client, line, _call(client, line, earliest, place))
+            case "return":
+                _answer(client, line, latest)
+            case "read" if line["consistency"] == "sequential":
+                self._sequential_reads += 1
+            case "read":
+                _read(client, line, _call(client, line, earliest, place), latest)
+            case "event":
+                _event(client, line, latest)
+            case "stopped":
+                self._stopped_at = min(self._stopped_at, earliest)
+            case other:
+                raise ValueError(f"{other!r} is no kind of line")
+
+    def _introduce(self, line: Line, place: str) -> None:
+        if line["format"] != FORMAT:
+            raise UsageError(
+                f"{place} has format {line['format']!r}, not {FORMAT}: "
+                "check it with the release that recorded it"
+            )
+        if line["client"] in self._clients:
+            raise UsageError(f"{place} repeats what was read before: give each file once")
+        offset = self._clock_offsets.setdefault(line["clock"], line["unix_time"] - line["time"])
+        if len(self._clock_offsets) > 1 and self._skew_ns is None:
+            raise UsageError(
+                f"{place} is from another machine, or from after a reboot: say by how many seconds "
+                "the clocks may differ, as in --skew 0.05"
+            )
+        name = str(line["name"])
+        self._names[name] += 1
+        if self._names[name] > 1:
+            name += f" ({self._names[name]})"
+        self._clients[line["client"]] = _Client(name, self._clusters[line["cluster"]], offset)
+
+
+def _call(client: _Client, line: Line, began: int, place: str) -> Call:
+    name, *args = _frozen(line["input"])
+    call = Call(client.name, str(name), tuple(args), began, place=place)
+    resource, config = _resource(client, line), dict(line.get("config", {}))
+    resource.calls.append(call)
+    if config not in resource.configs:
+        resource.configs.append(config)
+    return call
+
+
+def _resource(client: _Client, line: Line) -> Resource:
+    return client.cluster.resource(line["type"], line["resource"])
+
+
+def _command(client: _Client, line: Line, call: Call) -> None:
+    resource, session_id = _resource(client, line), int(line["session"])
+    call.session = client.cluster.sessions.setdefault(session_id, Session(session_id))
+    client.unanswered[line["id"]] = call, resource, "transaction" in line
+    if "fence" in line:
+        resource_id, token = map(int, line["fence"])
+        client.cluster.fenced.append((call, resource_id, token))
+    if call.name in _REQUEST_AT and type(request := call.arg(_REQUEST_AT[call.name])) is int:
+        client.requests[resource, request] = call
+
+
+def _answer(client: _Client, line: Line, ended: int) -> None:
+    call, resource, is_in_transaction = client.unanswered.pop(line["id"])
+    if "resource_id" in line:
+        client.cluster.by_id[int(line["resource_id"])] = resource
+    if line.get("applied", "no") != "no":
+        return
+    call.ended, call.index, call.output = ended, int(line["index"]), _frozen(line["output"])
+    if "error" not in line:
+        call.session.alive_at = max(call.session.alive_at, call.began)
+    elif is_in_transaction:
+        call.error = "not_done"  # its own error speaks of a draft, which never became the state
+    else:
+        call.error = str(line["error"])
+
+
+def _read(client: _Client, line: Line, call: Call, ended: int) -> None:
+    call.ended, call.index, call.output = ended, int(line["index"]), _frozen(line["output"])
+    call.is_read = True
+    if (line["resource"], call.name) == ("", "find") and call.output:
+        name, resource_id, type_name, *_ = call.output
+        client.cluster.by_id[int(resource_id)] = client.cluster.resource(type_name, name)
+
+
+def _event(client: _Client, line: Line, ended: int) -> None:
+    match _frozen(line["output"]):  # a machine of the user's may send anything under these kinds
+        case (int(request), *answer) if call := client.requests.get(
+            (_resource(client, line), request)
+        ):
+            index = int(line["index"])
+            call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer))
+
+
+def _cut(resource: Resource, end: float) -> None:
+    """Forget what was learned after `end`: unrecorded calls may have had a part in it."""
+    resource.calls = [call for call in resource.calls if call.began < end]
+    for call in resource.calls:
+        call.session.alive_at = min(call.session.alive_at, end)
+        if call.event and call.event.ended >= end:
+            call.event = None
+        if call.ended >= end and not call.error:
+            call.ended, call.output = NEVER, UNKNOWN
+    resource.calls = [
+        call
+        for call in resource.calls
+        if call.ended < end or not (call.is_read or call.error or call.name == FENCED)
+    ]
+
+
+def _value(fields: Line) -> Any:
+    match fields:
+        case {"$hex": str(text)}:
+            return bytes.fromhex(text)
+        case {"$digest": str(text)}:
+            return Digest(text)
+    return fields
+
+
+def _frozen(value: Any) -> Any:
+    return tuple(map(_frozen, value)) if type(value) is list else value
+
+
+_decode = json.JSONDecoder(object_hook=_value).decode

@@ -1,0 +1,184 @@
+"""Appends what a client sends, and what it is told, to the file that FOLKMOOT_HISTORY names.
+
+Each turn of the client is one write, made before its frames leave. So a process that is killed has
+recorded every command that a server may have seen, and several processes can share a file.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import os
+import secrets
+import socket
+import time
+from itertools import takewhile
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgpack
+
+from folkmoot.core.client.resource import ReadCall
+from folkmoot.core.errors import ConfigError
+from folkmoot.core.session.events import Event
+from folkmoot.core.session.pipeline import Command, SentOperation
+
+if TYPE_CHECKING:
+    from folkmoot.core.session.effects import SessionEffects
+    from folkmoot.core.session.resources import Target
+    from folkmoot.core.session.session import SessionClient
+
+logger = logging.getLogger("folkmoot.client")
+
+FORMAT = 1
+FILE_BYTES_MAX = 1 << 30
+VALUE_BYTES_MAX = 48
+"""Of a longer value only a digest is recorded: the models only ask whether two are equal."""
+_ENDS_OF_WAITS = frozenset({"grant", "done"})
+_DIRECTORY_CALLS = frozenset({"find", "delete", "take_over"})
+"""What the models need of the directory. Its other calls may carry secrets."""
+
+
+def _as_json(value: bytes) -> dict[str, str]:
+    if len(value) <= VALUE_BYTES_MAX:
+        return {"$hex": value.hex()}
+    return {"$digest": hashlib.blake2b(value, digest_size=12).hexdigest()}
+
+
+_encode = json.JSONEncoder(
+    separators=(",", ":"), default=_as_json, skipkeys=True, check_circular=False
+).encode
+
+
+class FileRecorder:
+    """The recorder of one client. If it cannot write, it says so and stops; the client goes on."""
+
+    def __init__(self, path: str, core: SessionClient, name: str) -> None:
+        """Raises ConfigError if the file cannot be opened."""
+        self._path, self._core, self._name = path, core, name
+        self._client = secrets.token_hex(6)
+        self._cluster_id = b""
+        self._last_sent = 0
+        """The number of the last command whose call is recorded."""
+        self._lines: list[str] = []
+        try:
+            descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        except OSError as error:
+            raise ConfigError(
+                f"FOLKMOOT_HISTORY={path}: {error.strerror}; name a file that can be written"
+            ) from None
+        self._file = os.fdopen(descriptor, "ab", buffering=0)
+
+    def now(self) -> int:
+        """Return the time in nanoseconds, on a clock that the processes of a machine share."""
+        return time.monotonic_ns()
+
+    def record(self, effects: SessionEffects) -> None:
+        """Write down a turn of the client, before its effects are carried out."""
+        if self._file.closed:
+            return
+        now, core = self.now(), self._core
+        if not self._cluster_id and core.connector.addresses.cluster_id:
+            self._introduce(now)
+        for answered in effects.answers:
+            if isinstance(answered, ReadCall):
+                self._read(answered, now)
+            elif isinstance(answered, Command) and answered.session_id:  # else it was never sent
+                if answered.number > self._last_sent:
+                    self._call(answered, now)
+                self._return(answered, now)
+        newest_first = reversed(core.pipeline.in_flight)
+        sent = list(takewhile(lambda command: command.number > self._last_sent, newest_first))
+        for command in reversed(sent):
+            self._call(command, now)
+            self._last_sent = command.number
+        for notice in effects.notices:
+            if isinstance(notice, Event) and notice.kind in _ENDS_OF_WAITS:
+                what = {"output": notice.payload, "index": notice.index}
+                self._add("event", now, self._where(notice.target) | what)
+        if self._lines:
+            self._flush()
+
+    def close(self) -> None:
+        """Record no more."""
+        self._file.close()
+
+    def _introduce(self, now: int) -> None:
+        self._cluster_id = self._core.connector.addresses.cluster_id
+        fields = {"format": FORMAT, "name": self._name, "cluster": self._cluster_id.hex()}
+        unix_time = time.time_ns()
+        self._add("client", now, fields | {"clock": _clock_name(), "unix_time": unix_time})
+
+    def _call(self, command: Command, now: int) -> None:
+        if fields := self._input(command, command.body[command.head_bytes :]):
+            fields["id"], fields["session"] = command.number, command.session_id
+            if command.together:
+                fields["transaction"] = True
+            self._add("call", now, fields)
+
+    def _return(self, command: Command, now: int) -> None:
+        is_directory = command.target is self._core.targets.directory
+        if not is_directory or self._input(command, command.body[command.head_bytes :]):
+            fields = {"id": command.number, "index": command.index, "output": command.value}
+            if command.by_name and command.target.id:
+                fields["resource_id"] = command.target.id
+            if (error := command.error) is not None:
+                fields["error"], fields["applied"] = error.code, error.applied
+                fields["output"] = getattr(error, "data", None)
+            self._add("return", now, fields)
+
+    def _read(self, read: ReadCall, now: int) -> None:
+        if read.error is None and (fields := self._input(read, read.body)):
+            fields |= {"began": read.began, "consistency": read.consistency.name.lower()}
+            self._add("read", now, fields | {"output": read.value, "index": read.index})
+
+    def _input(self, operation: SentOperation, body: bytes) -> dict[str, Any] | None:
+        array_header = b"\x93" if operation.fenced else b"\x92"
+        name, args, *fence = msgpack.unpackb(array_header + body, strict_map_key=False)
+        if operation.target is self._core.targets.directory:
+            if name not in _DIRECTORY_CALLS and not fence:
+                return None
+            args = args[:1]  # take_over has its secret behind that
+        fields = self._where(operation.target)
+        fields["input"] = [name, *args]
+        if operation.target.config:
+            fields["config"] = operation.target.config
+        if fence:
+            fields["fence"] = fence[0]
+        return fields
+
+    def _where(self, target: Target) -> dict[str, Any]:
+        if target is self._core.targets.directory:
+            return {"type": "", "resource": ""}
+        return {"type": target.type_name, "resource": target.name}
+
+    def _add(self, kind: str, now: int, fields: dict[str, Any]) -> None:
+        rest = _encode(fields)[1:]
+        self._lines.append(f'{{"kind":"{kind}","client":"{self._client}","time":{now},{rest}\n')
+
+    def _flush(self) -> None:
+        try:
+            self._write()
+            if not self._file.seekable() or self._file.tell() < FILE_BYTES_MAX:
+                return
+            why = f"it has reached {FILE_BYTES_MAX:,} bytes"
+            self._add("stopped", self.now(), {"why": why})
+            self._write()
+        except OSError as error:
+            why = f"{error}; it is incomplete, so a check of it may raise false alarms"
+        logger.error("no more is recorded in %s: %s", self._path, why)
+        self.close()
+
+    def _write(self) -> None:
+        data, self._lines = "".join(self._lines).encode(), []
+        if self._file.write(data) != len(data):
+            raise OSError("the disk is full")
+
+
+def _clock_name() -> str:
+    """Name the monotonic clock: it starts anew with each boot; containers share their host's."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    except OSError:
+        return socket.gethostname()

@@ -1,0 +1,217 @@
+"""The linearizability check: is there an order of these operations that their model allows?
+
+Pure: no I/O, no clock, no randomness.
+
+It is the search of Wing and Gong with Lowe's memo of (operations taken, state). Three things keep
+it fast, and none of them changes a verdict:
+
+- It tries the order of the log first, and the fewest deviations from it next. A correct history
+  then takes one step for each operation, however many were concurrent.
+- An operation whose outcome is unknown is OPTIONAL: it may take effect at any time after its call,
+  or never. Of two ways to the same place, the one that has used fewer of them can do all that the
+  other can. Of equal optional operations only the earliest is tried.
+- A read that fits is taken at once: waiting cannot help anything else.
+"""
+
+from __future__ import annotations
+
+import enum
+import heapq
+import itertools
+import sys
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import attrs
+
+from folkmoot.history.calls import NEVER, Call
+
+Rule = Callable[..., Iterable[Any]]
+"""(state, *args) -> the states that may follow; none if that cannot have happened in this state."""
+BYTES_MAX = 1 << 30
+NODE_BYTES = 600
+"""What the search needs for a node, beside its state."""
+
+
+@attrs.define(eq=False)
+class Operation:
+    """A step of a model, which happened at one moment while its call was under way."""
+
+    call: Call
+    rule: Rule
+    args: tuple[Hashable, ...] = ()
+    rank: int = 0
+    """A guess at its order among the operations of one log entry."""
+
+    @property
+    def position(self) -> tuple[int, bool]:
+        """Its place in the log. A read at an index comes after that entry."""
+        return self.call.index, self.call.is_read
+
+
+class Verdict(enum.IntEnum):
+    """The outcome of a check; the greater, the worse."""
+
+    LINEARIZABLE = 0
+    UNDECIDED = 1
+    VIOLATION = 2
+
+
+@attrs.frozen
+class Result:
+    """A verdict, and the longest order that was found."""
+
+    verdict: Verdict
+    order: list[tuple[Operation, Any]]
+    """Each operation with the state after it."""
+    state: Any
+    """The state at the end of that order."""
+    stuck: Operation | None = None
+    """What had to come next, and could not."""
+    overtaken: Operation | None = None
+    """What had returned before `stuck` was called, and yet comes later in the log."""
+
+
+class _Node(NamedTuple):
+    """An order of some operations."""
+
+    first: int
+    """The first answered operation that is not among them."""
+    ahead: int
+    """Bit n: answered operation `first + n` is among them."""
+    used: int
+    """Bit n: optional operation n is among them."""
+    state: Hashable
+    last: Operation | None = None
+    parent: _Node | None = None
+
+    @property
+    def answered(self) -> int:
+        return self.first + self.ahead.bit_count()
+
+
+def search(
+    starts: Iterable[Hashable],
+    operations: Sequence[Operation],
+    *,
+    in_log_order: bool = False,
+    should_stop: Callable[[], bool] = lambda: False,
+    bytes_max: int = BYTES_MAX,
+) -> Result:
+    """Look for an order, beginning in any of the states `starts`.
+
+    `in_log_order`: it must also agree with the indexes that came with the answers.
+    """
+    return _Search(operations, in_log_order=in_log_order).run(starts, should_stop, bytes_max)
+
+
+class _Search:
+    def __init__(self, operations: Sequence[Operation], *, in_log_order: bool) -> None:
+        answered = [one for one in operations if one.call.is_answered]
+        optional = [one for one in operations if not one.call.is_answered]
+        self._answered = sorted(answered, key=attrgetter("position", "rank", "call.ended"))
+        self._optional = sorted(optional, key=attrgetter("call.began"))
+        self._first_call = _minima_from([one.call.began for one in self._answered])
+        self._first_return = _minima_from([one.call.ended for one in self._answered])
+        self._in_log_order = in_log_order
+        self._seen: dict[Hashable, list[int]] = {}
+        self._bytes = 0
+        self._queue: list[tuple[int, int, bool, _Node]] = []
+        self._serial = itertools.count()
+
+    def run(
+        self, starts: Iterable[Hashable], should_stop: Callable[[], bool], bytes_max: int
+    ) -> Result:
+        roots = [_Node(0, 0, 0, state) for state in starts]
+        best = roots[0]
+        self._visit(roots)
+        while self._queue:
+            _, _, deviates, node = heapq.heappop(self._queue)
+            if node.first == len(self._answered):
+                return Result(Verdict.LINEARIZABLE, _order(node), node.state)
+            if node.answered > best.answered:
+                best = node
+            if self._bytes > bytes_max or should_stop():
+                return self._failure(Verdict.UNDECIDED, best)
+            if deviates:
+                self._visit(self._deviations(node))
+                continue
+            following = self._take(node, 0, self._deadline(node))
+            self._visit(following)
+            is_read = self._answered[node.first].call.is_read
+            if not (is_read and any(one.state == node.state for one in following)):
+                self._enqueue(node, deviates=True)
+        return self._failure(Verdict.VIOLATION, best)
+
+    def _visit(self, nodes: Iterable[_Node]) -> None:
+        for node in nodes:
+            ways = self._seen.setdefault((node.first, node.ahead, node.state), [])
+            if all(used & ~node.used for used in ways):
+                ways.append(node.used)
+                self._bytes += NODE_BYTES + sys.getsizeof(node.state)
+                self._enqueue(node, deviates=False)
+
+    def _enqueue(self, node: _Node, *, deviates: bool) -> None:
+        cost = node.ahead.bit_count() + node.used.bit_count() + deviates - node.first
+        heapq.heappush(self._queue, (cost, -next(self._serial), deviates, node))
+
+    def _deadline(self, node: _Node) -> float:
+        """Return when the first remaining operation returned: none called later can be next."""
+        width = node.ahead.bit_length()
+        deadline = self._first_return[node.first + width]
+        for offset in range(width):
+            if not node.ahead >> offset & 1:
+                deadline = min(deadline, self._answered[node.first + offset].call.ended)
+        return deadline
+
+    def _take(self, node: _Node, offset: int, deadline: float) -> list[_Node]:
+        """Return what may follow if answered operation `node.first + offset` is next."""
+        operation = self._answered[node.first + offset]
+        if node.ahead >> offset & 1 or operation.call.began > deadline:
+            return []
+        first, ahead = node.first, node.ahead | 1 << offset
+        while ahead & 1:
+            first, ahead = first + 1, ahead >> 1
+        states = operation.rule(node.state, *operation.args)
+        return [_Node(first, ahead, node.used, state, operation, node) for state in states]
+
+    def _deviations(self, node: _Node) -> Iterator[_Node]:
+        """Yield what may follow if anything but the first remaining operation is next."""
+        deadline, position = self._deadline(node), self._answered[node.first].position
+        at = node.first + 1
+        while self._first_call[at] <= deadline:
+            if self._in_log_order and self._answered[at].position != position:
+                break
+            yield from self._take(node, at - node.first, deadline)
+            at += 1
+        tried = set()
+        for number, operation in enumerate(self._optional):
+            if operation.call.began > deadline:
+                break
+            if not node.used >> number & 1 and (operation.rule, operation.args) not in tried:
+                tried.add((operation.rule, operation.args))
+                used = node.used | 1 << number
+                for state in operation.rule(node.state, *operation.args):
+                    yield _Node(node.first, node.ahead, used, state, operation, node)
+
+    def _failure(self, verdict: Verdict, best: _Node) -> Result:
+        behind = enumerate(self._answered[best.first :])
+        remaining = [one for offset, one in behind if not best.ahead >> offset & 1]
+        overdue = min(remaining, key=attrgetter("call.ended"))
+        stuck = remaining[0] if self._in_log_order else overdue
+        overtaken = overdue if overdue.call.ended < stuck.call.began else None
+        return Result(verdict, _order(best), best.state, stuck, overtaken)
+
+
+def _minima_from(times: list[float]) -> list[float]:
+    """Return for each position the least time from there on, and NEVER behind the last."""
+    return list(itertools.accumulate(reversed(times), min, initial=NEVER))[::-1]
+
+
+def _order(node: _Node | None) -> list[tuple[Operation, Any]]:
+    order = []
+    while node is not None and node.last is not None:
+        order.append((node.last, node.state))
+        node = node.parent
+    return order[::-1]
