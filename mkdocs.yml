@@ -74,6 +74,7 @@ nav:
       - frameworks.md
       - fencing.md
       - testing.md
+      - histories.md
       - observing.md
       - command-line.md
       - configuration.md

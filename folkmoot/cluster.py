@@ -95,6 +95,8 @@ class Surroundings:
     random: Random
     clients: list[Client] = attrs.field(factory=list)
     """Those that were opened there."""
+    run_id: bytes = b""
+    """Tells two runs of one seed apart in a history: their clusters have the same id."""
 
 
 SURROUNDINGS: ContextVar[Surroundings | None] = ContextVar("folkmoot_surroundings", default=None)
@@ -211,10 +213,7 @@ class Cluster:
         node = None
         async with AsyncExitStack() as stack:
             if path := os.environ.get("FOLKMOOT_HISTORY"):
-                from folkmoot.history.recorder import FileRecorder
-
-                recorder = FileRecorder(path, self._client.core, self._client.name)
-                self._client.recorder = stack.enter_context(closing(recorder))
+                self._record(path, stack)
             if self._addresses is not None:
                 transport = await stack.enter_async_context(self._transport())
                 self._client.use(self._addresses, transport)
@@ -234,6 +233,14 @@ class Cluster:
                 if node is not None and node.failed is not None:
                     self._client.end(f"the embedded server has stopped: {node.failed}")
                 raise
+
+    def _record(self, path: str, stack: AsyncExitStack) -> None:
+        from folkmoot.history.recorder import FileRecorder
+
+        client, simulated = self._client, SURROUNDINGS.get()
+        run_id = b"" if simulated is None else simulated.run_id
+        recorder = FileRecorder(path, client.core, client.name, run_id)
+        client.recorder = stack.enter_context(closing(recorder))
 
     def _transport(self) -> AbstractAsyncContextManager[Transport]:
         surroundings = SURROUNDINGS.get()

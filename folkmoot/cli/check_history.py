@@ -70,7 +70,7 @@ def _show(out: Output, report: Report, notes: list[str]) -> None:
         verdict, why = one.result.verdict.name, list(one.sentences())
         findings.append({"where": one.title, "verdict": verdict.lower(), "why": why})
         lines += ["", f"{verdict} in {one.title}", *(f"  {sentence}" for sentence in why)]
-    checked, calls = (sum(row[key] for row in rows) for key in ("checked", "calls"))
+    checked, calls = (sum(int(row[key]) for row in rows) for key in ("checked", "calls"))
     lines += ["", *(f"note: {note}" for note in notes)]
     lines.append(f"{report.verdict.name}: {checked:,} of {calls:,} calls were checked")
     data = {"verdict": report.verdict.name.lower(), "types": rows, "findings": findings}

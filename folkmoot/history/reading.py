@@ -129,7 +129,7 @@ class _Reader:
             self._introduce(line, place)
             return
         client = self._clients[line["client"]]
-        earliest = int(line.get("began", line["time"])) + client.clock_offset
+        earliest = int(line["began" if "began" in line else "time"]) + client.clock_offset
         latest = int(line["time"]) + client.clock_offset + (self._skew_ns or 0)
         match line["kind"]:
             case "call":

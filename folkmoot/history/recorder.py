@@ -54,9 +54,9 @@ _encode = json.JSONEncoder(
 class FileRecorder:
     """The recorder of one client. If it cannot write, it says so and stops; the client goes on."""
 
-    def __init__(self, path: str, core: SessionClient, name: str) -> None:
+    def __init__(self, path: str, core: SessionClient, name: str, run_id: bytes) -> None:
         """Raises ConfigError if the file cannot be opened."""
-        self._path, self._core, self._name = path, core, name
+        self._path, self._core, self._name, self._run_id = path, core, name, run_id
         self._client = secrets.token_hex(6)
         self._cluster_id = b""
         self._last_sent = 0
@@ -69,6 +69,8 @@ class FileRecorder:
                 f"FOLKMOOT_HISTORY={path}: {error.strerror}; name a file that can be written"
             ) from None
         self._file = os.fdopen(descriptor, "ab", buffering=0)
+        if os.fstat(descriptor).st_size > FILE_BYTES_MAX:
+            self._stop("it is full; delete it, or name another file")
 
     def now(self) -> int:
         """Return the time in nanoseconds, on a clock that the processes of a machine share."""
@@ -105,7 +107,7 @@ class FileRecorder:
         self._file.close()
 
     def _introduce(self, now: int) -> None:
-        self._cluster_id = self._core.connector.addresses.cluster_id
+        self._cluster_id = self._core.connector.addresses.cluster_id + self._run_id
         fields = {"format": FORMAT, "name": self._name, "cluster": self._cluster_id.hex()}
         unix_time = time.time_ns()
         self._add("client", now, fields | {"clock": _clock_name(), "unix_time": unix_time})
@@ -167,6 +169,9 @@ class FileRecorder:
             self._write()
         except OSError as error:
             why = f"{error}; it is incomplete, so a check of it may raise false alarms"
+        self._stop(why)
+
+    def _stop(self, why: str) -> None:
         logger.error("no more is recorded in %s: %s", self._path, why)
         self.close()
 

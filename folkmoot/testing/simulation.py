@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import secrets
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -154,6 +155,7 @@ class Simulation:
         self.story: list[str] = []
         self.processes: list[Process[Any]] = []
         self._chance = Random(f"chance {seed}")
+        self._run_id = secrets.token_bytes(8)
         self._members = tuple(
             Member(
                 node_id=NodeId(number),
@@ -247,7 +249,9 @@ class Simulation:
         return Process(name, host, task, surroundings.clients)
 
     def _surroundings(self, host: str) -> Surroundings:
-        return Surroundings(lambda: MemoryTransport(self._network, host), self._chance)
+        return Surroundings(
+            lambda: MemoryTransport(self._network, host), self._chance, run_id=self._run_id
+        )
 
     async def sleep(self, seconds: float) -> None:
         """Let time pass: at once, but for what happens in it."""

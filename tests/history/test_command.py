@@ -1,0 +1,64 @@
+"""`folkmoot check FILE`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from folkmoot.cli import app
+from tests.history.test_models import told
+
+GOOD = told("map: good\na: set('<k>', 'x') -> 5\nb: read get('<k>') -> 'x'")
+BAD = GOOD.replace('"output": "x"', '"output": null')
+Run = Callable[..., tuple[int, str]]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
+    def run(history: str, *args: str) -> tuple[int, str]:
+        Path("h").write_text(history)
+        return app.run(["check", "h", *args]), capsys.readouterr().out
+
+    monkeypatch.chdir(tmp_path)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("history", "args", "code", "said"),
+    [
+        (GOOD, [], 0, "LINEARIZABLE: 2 of 2 calls"),
+        (GOOD + '{"kind": "ca', [], 0, "h:7 is cut off"),
+        (BAD, [], 2, "This cannot follow: get('<k>') -> None by b (h:6, log index 2)"),
+        (BAD.replace('"linearizable"', '"sequential"'), [], 0, "1 sequential reads"),
+        (GOOD.replace('"index": 2', '"index": 0'), [], 2, "earlier in the log"),
+        (GOOD.replace('"index": 2', '"index": 0'), ["--black-box"], 0, "LINEARIZABLE"),
+        (GOOD.replace('"clock": "c"', '"clock": "d"', 1), [], 3, "--skew"),
+        (BAD, ["--skew", "1", "--black-box"], 0, "LINEARIZABLE"),
+        (GOOD, ["--seconds", "1e-9"], 3, "UNDECIDED"),
+        ("", [], 3, "UNDECIDED: 0 of 0"),
+        (GOOD.replace('"map"', '"mine"'), [], 3, "not checked"),
+        (GOOD + "[]\n", [], 3, "h:7 is no line of a history"),
+        (GOOD.replace('"get"', '"page"'), [], 3, "wrong shape"),
+        (GOOD.replace('"format": 1', '"format": 2'), [], 3, "has format 2"),
+        (GOOD, ["h"], 3, "give each file once"),
+        (GOOD, ["missing"], 3, "missing: No such file"),
+        (GOOD, ["--html", "h"], 3, "ends in .html"),
+    ],
+    ids=lambda value: "" if "{" in str(value) else None,
+)
+def test_exit_code_and_words(run: Run, history: str, args: list[str], code: int, said: str) -> None:
+    found, text = run(history, *args)
+    assert said in text
+    assert found == code
+
+
+def test_json_and_the_picture(run: Run) -> None:
+    _, text = run(BAD, "--json", "--html", "p.html")
+    assert json.loads(text)["findings"][0]["where"] == "map 'r', key '<k>'"
+    page = Path("p.html").read_text()
+    assert "&lt;k&gt;" in page
+    assert "<k>" not in page
+    assert page.index('<tr class="fits"') < page.index('<tr class="stuck"')

@@ -1,0 +1,90 @@
+"""The models accept whatever a real cluster answers, and reject what it must not."""
+
+from __future__ import annotations
+
+import json
+import re
+from ast import literal_eval
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from folkmoot.history.checking import check
+from folkmoot.history.models import MODELS
+from folkmoot.history.reading import read
+from folkmoot.history.search import Verdict
+from folkmoot.primitives._grant_queue import GrantQueue
+from tests.history.workload import MACHINES, record
+
+STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
+CHOICE = re.compile(r"\{\{(.*?) \|\| (.*?)\}\}")
+STEP = re.compile(r"(\w): (read )?(\w+)(?:\((.*)\))?(?: fence (\d+))? -> (?:!(\w+) )?(.*)")
+
+
+def lines_of(story: str) -> Iterator[dict[str, Any]]:
+    title, *steps = story.splitlines()
+    kind, _, config = title.rpartition(": ")[0].partition(" ")
+    for client in "abc":
+        about = {"format": 1, "name": client, "cluster": "c", "clock": "c", "unix_time": 0}
+        yield {"kind": "client", "client": client, "time": 0, **about}
+    for number, step in enumerate(steps, 1):
+        found = STEP.fullmatch(step)
+        assert found, step
+        client, is_read, name, args, token, error, output = found.groups()
+        line = {"client": client, "id": number, "index": number, "session": ord(client)}
+        line |= {"type": kind, "resource": "r", "config": literal_eval(config or "{}")}
+        line |= {"input": [name, *literal_eval(f"[{args}]")], "resource_id": 1000}
+        line |= {"began": 10 * number, "time": 10 * number + 1, "consistency": "linearizable"}
+        if token:
+            line |= {"type": "map", "resource_id": 1001, "fence": [1000, int(token)]}
+        ending = "read" if is_read else "event" if name == "event" else "return"
+        if ending == "return":
+            yield line | {"kind": "call"}
+        if output != "?":
+            refusal = {"error": error} if error else {}
+            yield line | {"kind": ending, "output": literal_eval(output)} | refusal
+
+
+def told(story: str, wrong_at: int | None = None) -> str:
+    """Return the history of a story, with the wrong side of the choice at that offset."""
+    chosen = CHOICE.sub(lambda choice: choice[2 if choice.start() == wrong_at else 1], story)
+    return "".join(json.dumps(line) + "\n" for line in lines_of(chosen))
+
+
+def verdicts(path: Path) -> set[Verdict]:
+    return {check(read([path]), in_log_order=strict).verdict for strict in (True, False)}
+
+
+@pytest.mark.parametrize("story", STORIES, ids=lambda story: story.partition("\n")[0])
+def test_one_wrong_answer_is_enough(story: str, tmp_path: Path) -> None:
+    path = tmp_path / "history"
+    path.write_text(told(story))
+    assert verdicts(path) == {Verdict.LINEARIZABLE}
+    for choice in CHOICE.finditer(story):
+        path.write_text(told(story, choice.start()))
+        assert verdicts(path) == {Verdict.VIOLATION}, choice[0]
+
+
+def test_each_primitive_has_a_model_and_each_model_a_story() -> None:
+    assert MODELS.keys() == MACHINES.keys(), "see docs/internals/adding.md"
+    assert {MODELS[re.split("[: ]", story)[0]] for story in STORIES} == set(MODELS.values())
+
+
+@pytest.mark.parametrize("kind", sorted(MACHINES.keys() - {"set", "value", "multi_map"}))
+@pytest.mark.parametrize("seed", [0, 1], ids=["new", "used before"])
+def test_a_correct_cluster_is_not_accused(kind: str, seed: int, tmp_path: Path) -> None:
+    record(tmp_path / "history", kind, seed)
+    report = check(read([tmp_path / "history"]))
+    assert [list(one.sentences()) for one in report.findings] == []
+    assert seed or report.tallies[kind].checked > 10
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore", "read_write_lock", "election", "schedule"])
+def test_servers_that_grant_too_much_are_caught(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(GrantQueue, "held", property(lambda _: 0, lambda *_: None))
+    record(tmp_path / "history", kind, 0, faults=False, steps=40)
+    assert verdicts(tmp_path / "history") == {Verdict.VIOLATION}

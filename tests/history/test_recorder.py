@@ -1,0 +1,130 @@
+"""Programs are recorded as users write them."""
+
+# ruff: noqa: ASYNC240 - small files, and nothing else runs
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+import folkmoot
+from folkmoot.history import recorder
+from folkmoot.history.checking import Report, check
+from folkmoot.history.reading import read
+from folkmoot.history.search import Verdict
+from folkmoot.testing import Simulation, simulate
+from tests.tables import TABLES
+
+
+@pytest.fixture
+def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setenv("FOLKMOOT_HISTORY", str(tmp_path / "history"))
+    return tmp_path / "history"
+
+
+def passed(path: Path) -> Report:
+    report = check(read([path]))
+    assert [[one.title, *one.sentences()] for one in report.findings] == []
+    assert report.verdict is Verdict.LINEARIZABLE
+    return report
+
+
+@pytest.mark.parametrize("kind", sorted(TABLES.keys() - {"schedule"}))  # it needs the time of day
+def test_what_the_proxies_do(path: Path, kind: str) -> None:
+    async def program() -> None:
+        async with folkmoot.open() as one, folkmoot.open() as other:
+            use = TABLES[kind].use
+            assert use is not None
+            await use(one, other)
+
+    async def run(simulation: Simulation) -> None:
+        await simulation.start(program)
+
+    simulate(run, seed=1)
+    assert passed(path).tallies[kind].checked
+
+
+def test_a_hand_over_passes_and_its_secret_is_not_recorded(path: Path) -> None:
+    async def program() -> None:
+        async with folkmoot.open() as old, folkmoot.open() as new:
+            await old.lock("l").acquire()
+            async with old.hand_over() as offer:
+                await new.take_over(offer)
+            await new.lock("l").describe()
+            async with new.lock("l"):
+                assert offer.partition("-")[2] not in path.read_text()
+
+    async def run(simulation: Simulation) -> None:
+        await simulation.start(program)
+
+    simulate(run, seed=1)
+    passed(path)
+
+
+def test_the_same_seed_twice_is_two_clusters(path: Path) -> None:
+    async def program() -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.counter("c").add(1)
+
+    async def run(simulation: Simulation) -> None:
+        await simulation.start(program)
+
+    for _ in range(2):
+        simulate(run, seed=1)
+    assert passed(path).tallies["counter"].resources == 2
+
+
+@pytest.mark.anyio
+async def test_clusters_in_memory_are_told_apart(path: Path) -> None:
+    for _ in range(2):
+        async with folkmoot.open("memory://") as cluster:
+            await cluster.map("m").create("k", "long" * 1000)
+            await cluster.map("m").get("k")
+    assert passed(path).tallies["map"].resources == 2
+    assert path.stat().st_size < 3000
+    assert path.stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.anyio
+async def test_a_refused_transaction_says_nothing_of_the_state(path: Path) -> None:
+    async with folkmoot.open("memory://") as cluster:
+        stock = cluster.counter("stock", bounds=(0, 9))
+        await stock.add(1)
+        with pytest.raises(folkmoot.OutOfBounds):  # noqa: PT012
+            async with cluster.transaction() as t:
+                t.do(stock.add, -1)
+                t.do(stock.add, -1)
+    passed(path)
+
+
+@pytest.mark.anyio
+async def test_a_full_file_ends_the_history_and_not_the_program(
+    path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(recorder, "FILE_BYTES_MAX", 3000)
+    for _ in range(5):
+        async with folkmoot.open(path.with_name("data")) as cluster:
+            for _ in range(20):
+                await cluster.counter("c").add(1)
+    assert "no more is recorded" in caplog.text
+    assert path.stat().st_size < 3500
+    assert 5 < passed(path).tallies["counter"].checked < 20
+
+
+@pytest.mark.anyio
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full")
+async def test_nor_does_a_full_disk(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setenv("FOLKMOOT_HISTORY", "/dev/full")
+    async with folkmoot.open("memory://") as cluster:
+        assert await cluster.counter("c").add(1) == 1
+    assert caplog.text.count("it is incomplete") == 1
+
+
+@pytest.mark.anyio
+async def test_a_file_that_cannot_be_opened_is_named(path: Path) -> None:
+    path.mkdir()
+    with pytest.raises(folkmoot.ConfigError, match=r"FOLKMOOT_HISTORY=.*history: Is a directory"):
+        await folkmoot.open("memory://").start()
