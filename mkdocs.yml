@@ -65,6 +65,7 @@ nav:
       - access.md
       - encryption.md
       - guarantees.md
+      - evidence.md
       - recipes.md
       - transactions.md
       - restarts.md

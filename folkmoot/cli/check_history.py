@@ -45,9 +45,12 @@ def check_files(
             history, in_log_order=not black_box, seconds=seconds or SECONDS, progress=bar.update
         )
     notes = list(history.notes)
+    if report.verdict is Verdict.VIOLATION:
+        notes.append("a writer that was not recorded in these files looks like a violation, too")
     if html is not None:
         try:
-            html.write_text(picture(report), encoding="utf-8", errors="replace")
+            html.touch(0o600)  # it shows recorded values
+            html.write_text(picture(report, notes), encoding="utf-8", errors="replace")
         except OSError as error:
             raise UsageError(f"--html {html}: {error.strerror}; name another file") from None
         notes.append(f"the picture is in {html}")
@@ -58,11 +61,7 @@ def check_files(
 
 
 def _show(out: Output, report: Report, notes: list[str]) -> None:
-    rows = [
-        {"type": name, **attrs.asdict(tally)}
-        | {"verdict": tally.verdict.name.lower() if tally.checked else "not checked"}
-        for name, tally in sorted(report.tallies.items())
-    ]
+    rows = report.rows()
     lines = [_ROW.format_map({key: key.upper() for key in row}) for row in rows[:1]]
     lines += map(_ROW.format_map, rows)
     findings = []
@@ -70,7 +69,7 @@ def _show(out: Output, report: Report, notes: list[str]) -> None:
         verdict, why = one.result.verdict.name, list(one.sentences())
         findings.append({"where": one.title, "verdict": verdict.lower(), "why": why})
         lines += ["", f"{verdict} in {one.title}", *(f"  {sentence}" for sentence in why)]
-    checked, calls = (sum(int(row[key]) for row in rows) for key in ("checked", "calls"))
+    checked, calls = (sum(row[key] for row in rows) for key in ("checked", "calls"))
     lines += ["", *(f"note: {note}" for note in notes)]
     lines.append(f"{report.verdict.name}: {checked:,} of {calls:,} calls were checked")
     data = {"verdict": report.verdict.name.lower(), "types": rows, "findings": findings}

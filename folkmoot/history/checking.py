@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import time
+from typing import Any
+from itertools import accumulate
+from operator import attrgetter
 from collections.abc import Callable, Iterator
 
 import attrs
@@ -10,9 +13,9 @@ import attrs
 from folkmoot.core.errors import UsageError
 from folkmoot.history.calls import FENCED, Call, Resource
 from folkmoot.history.models import MODELS
-from folkmoot.history.models.part import Part
+from folkmoot.history.models.part import Part, becomes
 from folkmoot.history.reading import MALFORMED, History
-from folkmoot.history.search import Result, Verdict, search
+from folkmoot.history.search import Operation, Result, Verdict, search
 
 FINDINGS_MAX = 10
 """Of each verdict: one bug often shows in many keys."""
@@ -70,10 +73,19 @@ class Report:
     tallies: dict[str, Tally] = attrs.field(factory=dict)
     findings: list[Finding] = attrs.field(factory=list)
 
+    def rows(self) -> list[dict[str, Any]]:
+        """Return the figures of each type, for a table."""
+        return [
+            {"type": name, **attrs.asdict(tally)}
+            | {"verdict": tally.verdict.name.lower() if tally.checked else "not checked"}
+            for name, tally in sorted(self.tallies.items())
+        ]
+
     @property
     def verdict(self) -> Verdict:
         """The worst of all. Where nothing could be checked, nothing is decided."""
         verdicts = [tally.verdict for tally in self.tallies.values() if tally.checked]
+        verdicts += [finding.result.verdict for finding in self.findings]
         return max(verdicts, default=Verdict.UNDECIDED)
 
 
@@ -104,7 +116,23 @@ def check(
                 f"({type(error).__name__}: {error}): unless the file was edited, please report this"
             ) from error
         done += len(resource.calls)
+    if in_log_order:
+        for name, resources in history.clusters.items():
+            report.findings += _log_going_back(name, resources)
     return report
+
+
+def _log_going_back(cluster: str, resources: list[Resource]) -> list[Finding]:
+    """Find two calls, on any resources, that have one order in time and the other in the log."""
+    calls = [call for one in resources for call in one.calls if call.is_answered and not call.error]
+    calls.sort(key=attrgetter("index", "is_read", "began"))
+    last_begun = accumulate(calls, lambda one, other: max(one, other, key=attrgetter("began")))
+    for call, earlier in zip(calls, last_begun, strict=True):
+        if call.ended < earlier.began:
+            stuck, overtaken = Operation(earlier, becomes), Operation(call, becomes)
+            result = Result(Verdict.VIOLATION, [], None, stuck, overtaken)
+            return [Finding(Resource("the log of cluster", cluster), Part("", []), result)]
+    return []
 
 
 def _check(

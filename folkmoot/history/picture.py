@@ -34,7 +34,7 @@ td { border-top: 1px solid var(--line); }
 """
 
 
-def picture(report: Report) -> str:
+def picture(report: Report, notes: list[str]) -> str:
     """Return a page of HTML with a drawing for each finding."""
     checked = sum(tally.checked for tally in report.tallies.values())
     legend = (
@@ -47,8 +47,16 @@ def picture(report: Report) -> str:
         f"<title>Folkmoot history</title><style>{_STYLE}</style>"
         f"<h1>{report.verdict.name.capitalize()}</h1>"
         f"<p>{checked:,} calls were checked. {legend if report.findings else ''}</p>"
-        f"{''.join(map(_section, report.findings))}</html>"
+        f"{''.join(map(_section, report.findings))}{_summary(report, notes)}</html>"
     )
+
+
+def _summary(report: Report, notes: list[str]) -> str:
+    rows = report.rows()
+    lines = ["".join(f"<th>{key}" for key in row) for row in rows[:1]]
+    lines += ["".join(f"<td>{escape(str(value))}" for value in row.values()) for row in rows]
+    remarks = "".join(f"<p>Note: {escape(note)}.</p>" for note in notes)
+    return f"<section><table><tr>{'<tr>'.join(lines)}</table>{remarks}</section>"
 
 
 def _section(finding: Finding) -> str:

@@ -70,8 +70,13 @@ class _Client:
 class History:
     """The resources of all clusters that were recorded, and what a reader should know of them."""
 
-    resources: list[Resource]
+    clusters: dict[str, list[Resource]]
     notes: list[str]
+
+    @property
+    def resources(self) -> list[Resource]:
+        """Those of all clusters."""
+        return [one for resources in self.clusters.values() for one in resources]
 
 
 def read(paths: Iterable[Path], skew_s: float | None = None) -> History:
@@ -114,15 +119,20 @@ class _Reader:
             self._notes.append(f"{place} is cut off, and was left out")
 
     def finish(self) -> History:
-        resources = [one for cluster in self._clusters.values() for one in cluster.finish()]
+        history = History({name: one.finish() for name, one in self._clusters.items()}, self._notes)
         if self._stopped_at != NEVER:
             self._notes.append("a file became full: what happened after that was left out")
-            for resource in resources:
+            for resource in history.resources:
                 _cut(resource, self._stopped_at)
         if self._sequential_reads:
             count = self._sequential_reads
             self._notes.append(f"{count:,} sequential reads were left out: they may be stale")
-        return History(resources, self._notes)
+        if len(self._clusters) > 1:
+            self._notes.append(
+                f"{len(self._clusters)} different clusters were checked, each by itself. If you "
+                "ran only one, it has LOST ITS DATA or was restored: that makes it a new one"
+            )
+        return history
 
     def _take(self, line: Line, place: str) -> None:
         if line["kind"] == "client":

@@ -13,6 +13,7 @@ from tests.history.test_models import told
 
 GOOD = told("map: good\na: set('<k>', 'x') -> 5\nb: read get('<k>') -> 'x'")
 BAD = GOOD.replace('"output": "x"', '"output": null')
+ROLLED_BACK = BAD.replace('"get", "<k>"', '"get", "other"').replace('"index": 2', '"index": 0')
 Run = Callable[..., tuple[int, str]]
 
 
@@ -38,6 +39,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         (GOOD.replace('"clock": "c"', '"clock": "d"', 1), [], 3, "--skew"),
         (BAD, ["--skew", "1", "--black-box"], 0, "LINEARIZABLE"),
         (GOOD, ["--seconds", "1e-9"], 3, "UNDECIDED"),
+        (ROLLED_BACK, [], 2, "VIOLATION in the log of cluster"),
+        (BAD.replace('"cluster": "c"', '"cluster": "d"', 1), [], 0, "2 different clusters"),
         ("", [], 3, "UNDECIDED: 0 of 0"),
         (GOOD.replace('"map"', '"mine"'), [], 3, "not checked"),
         (GOOD + "[]\n", [], 3, "h:7 is no line of a history"),

@@ -1,0 +1,272 @@
+"""`python -m benchmarks.load`: too much work, too many clients, and clients that misbehave.
+
+Each trial has three new servers with fsync and default settings. Exits with 1 if a goal is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from statistics import median
+from typing import Any, NamedTuple
+
+import psutil
+
+import folkmoot
+from benchmarks.processes import rss_mib
+from benchmarks.workloads import VALUE, drive
+from folkmoot.cli.members import look
+from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.transport.descriptors import raise_limit
+from folkmoot.url import addresses_of
+from tests.e2e.herd import Herd
+
+MEMORY_MIB_MAX = 256
+STALLED_WATCHER = """
+import folkmoot, folkmoot.sync, sys
+with folkmoot.sync.open(sys.argv[1]) as cluster, cluster.map("data").watch() as changes:
+    print("watching", flush=True)
+    next(change for change in changes if isinstance(change, folkmoot.Resync))
+"""
+
+
+class Figure(NamedTuple):
+    """What was measured, and the most that it may be."""
+
+    name: str
+    value: float
+    most: float | None = None
+
+    @property
+    def is_met(self) -> bool:
+        return self.most is None or self.value <= self.most
+
+
+class Bench:
+    """A cluster under trial, and its clients."""
+
+    def __init__(self, cluster: LocalCluster, stack: AsyncExitStack, scale: float) -> None:
+        self.cluster, self.stack, self.scale = cluster, stack, scale
+        self.clients: list[folkmoot.Cluster] = []
+        self.memory_mib = 0.0
+
+    def scaled(self, count: int) -> int:
+        return max(1, round(count * self.scale))
+
+    async def map(self) -> folkmoot.Map[Any]:
+        """Return the map of a new client."""
+        self.clients.append(await self.stack.enter_async_context(folkmoot.open(self.cluster.url)))
+        await self.clients[-1].wait_ready(timeout=30)
+        return self.clients[-1].map("data")
+
+    async def term(self) -> int:
+        view = await look(addresses_of(self.cluster.url), timeout_s=5)
+        return max(int(one.status["term"]) for one in view.members if one.status)
+
+    def note_memory(self) -> None:
+        pids = (self.cluster.server(number).pid for number in (1, 2, 3))
+        self.memory_mib = max(self.memory_mib, *map(rss_mib, pids))
+
+    async def health(self, first_term: int) -> list[Figure]:
+        self.note_memory()
+        return [
+            Figure("elections", await self.term() - first_term, 0),
+            Figure("sessions lost", sum(one.stats().sessions_lost for one in self.clients), 0),
+            Figure("most memory of a server, MiB", self.memory_mib, MEMORY_MIB_MAX),
+        ]
+
+
+async def offer(
+    write: Callable[[int], Coroutine[Any, Any, None]], rate: float, seconds: float
+) -> None:
+    """Begin writes at a fixed rate, however slowly they are answered."""
+    began = time.monotonic()
+    async with asyncio.TaskGroup() as tasks:
+        for number in range(round(rate * seconds)):
+            if (early_s := began + number / rate - time.monotonic()) > 0:
+                await asyncio.sleep(early_s)
+            tasks.create_task(write(number))
+
+
+async def overload(bench: Bench) -> list[Figure]:
+    """Twice the capacity for a minute, then half of it"""
+    # Many keys in each write, or the client would be at its limit before the servers are.
+    values = {f"k{number}": b"v" * 20 for number in range(200)}
+    maps = [await bench.map() for _ in range(8)]
+    handles = [one._resource for one in maps]
+    term, seconds, outcomes = await bench.term(), bench.scaled(60), Counter[str]()
+    last_slow = 0.0
+
+    async def write(number: int, _: int = 0) -> None:
+        nonlocal last_slow
+        began = time.monotonic()
+        try:
+            await handles[number % len(handles)].command("set_many", values, timeout=10)
+            outcomes["answered"] += 1
+        except folkmoot.FolkmootError as error:
+            outcomes[error.applied] += 1
+        if time.monotonic() - began > 0.5:
+            last_slow = max(last_slow, began)
+        if number % 500 == 0:
+            bench.note_memory()
+
+    capacity = len(await drive(write, 64, bench.scaled(8))) / bench.scaled(8)
+    outcomes.clear()
+    flood = asyncio.create_task(offer(write, 2 * capacity, seconds))
+    await asyncio.sleep(seconds)
+    relieved, during = time.monotonic(), outcomes.copy()
+    await asyncio.gather(flood, offer(write, capacity / 2, bench.scaled(25)))
+    return [
+        Figure("capacity, writes of 200 keys a second", capacity),
+        Figure("answered in time under overload, a second", during["answered"] / seconds),
+        Figure("refused or not sent, a second", during["no"] / seconds),
+        Figure("of unknown outcome, a second", during["maybe"] / seconds),
+        Figure("seconds until no write takes over 0.5 s", max(0, last_slow - relieved), 10),
+        *await bench.health(term),
+    ]
+
+
+async def herd(bench: Bench) -> list[Figure]:
+    """The leader of 2,000 clients is killed"""
+    addresses, count = addresses_of(bench.cluster.url), bench.scaled(2000)
+    with Herd(addresses, count, folkmoot.ClientConfig()) as many:
+        many.until(lambda: many.connected == count, 60)
+        settled = time.monotonic() + bench.scaled(5)
+        many.until(lambda: time.monotonic() > settled, 60)
+        leader, lost_before = await bench.cluster.wait_ready(30), len(many.lost)
+        bench.cluster.server(leader).kill()
+        killed, dead = time.monotonic(), addresses[leader - 1]
+        many.until(lambda: all(one.core.connector.address != dead for one in many.clients), 60)
+        many.until(lambda: many.connected == count, 60)
+        return [
+            Figure("seconds until all are served again", time.monotonic() - killed, 30),
+            Figure("sessions lost", len(many.lost) - lost_before),
+        ]
+
+
+async def stalled_watcher(bench: Bench) -> list[Figure]:
+    """One of 1,000 watchers is stopped, while 200 MB of events are meant for it"""
+    data, count = await bench.map(), bench.scaled(999)
+    watches = [
+        await bench.stack.enter_async_context((await bench.map()).watch(key="all"))
+        for _ in range(count)
+    ]
+
+    async def seconds_to_tell_all() -> float:
+        times = []
+        for number in range(20):
+            for _ in range(50):
+                await data.set("bulk", 1000 * VALUE)  # an event has the old value, too
+            began = time.monotonic()
+            await data.set("all", number)
+            assert sum([await _wrong_events(watch, number, 1) for watch in watches]) == 0
+            times.append(time.monotonic() - began)
+            bench.note_memory()
+        return median(times)
+
+    term, alone_s = await bench.term(), await seconds_to_tell_all()
+    environment = {**os.environ, "FOLKMOOT_CLIENT_SESSION_TIMEOUT_S": "600"}
+    command = sys.executable, "-c", STALLED_WATCHER, bench.cluster.url
+    stalled = await asyncio.create_subprocess_exec(
+        *command, stdout=asyncio.subprocess.PIPE, env=environment
+    )
+    try:
+        assert stalled.stdout is not None
+        await stalled.stdout.readline()
+        stalled.send_signal(signal.SIGSTOP)
+        beside_s = await seconds_to_tell_all()
+        stalled.send_signal(signal.SIGCONT)
+        continued = time.monotonic()
+        assert await asyncio.wait_for(stalled.wait(), 30) == 0
+    finally:
+        with suppress(ProcessLookupError):
+            stalled.kill()
+    return [
+        Figure("ms until all others have a change, without it", 1000 * alone_s),
+        Figure("the same beside it, as a ratio", beside_s / alone_s, 1.5),
+        Figure("seconds until it has its Resync", time.monotonic() - continued, 10),
+        *await bench.health(term),
+    ]
+
+
+async def _wrong_events(watch: AsyncIterator[Any], first: int, count: int) -> int:
+    wanted = range(first, first + count)
+    return sum([getattr(await anext(watch), "value", None) != number for number in wanted])
+
+
+def _cut_connections() -> int:
+    """Break all TCP connections of this process, under the feet of their clients."""
+    count = 0
+    for one in psutil.Process().net_connections("tcp"):
+        with suppress(OSError), socket.socket(fileno=os.dup(one.fd)) as copy:
+            copy.shutdown(socket.SHUT_RDWR)
+            count += 1
+    return count
+
+
+async def reconnects(bench: Bench) -> list[Figure]:
+    """Connections of 100 watchers break while events are under way"""
+    data, rounds, each = await bench.map(), bench.scaled(105), 100
+    watches = [
+        await bench.stack.enter_async_context((await bench.map()).watch()) for _ in range(100)
+    ]
+    term, cuts, wrong = await bench.term(), 0, 0
+    for first in range(0, rounds * each, each):
+        writes = []
+        for number in range(first, first + each):
+            writes.append(asyncio.create_task(data.set("key", number)))
+            if number % 20 == 0:
+                await writes[-1]
+        cuts += _cut_connections()
+        async with asyncio.timeout(60):
+            await asyncio.gather(*writes)
+            wrong += sum([await _wrong_events(watch, first, each) for watch in watches])
+    return [
+        Figure("events", rounds * each * len(watches)),
+        Figure("connections broken", cuts),
+        Figure("events lost, repeated or out of order", wrong, 0),
+        *await bench.health(term),
+    ]
+
+
+TRIALS = {one.__name__: one for one in (overload, herd, stalled_watcher, reconnects)}
+
+
+async def measure(name: str, scale: float) -> list[Figure]:
+    with local_cluster(port=0) as cluster:
+        cluster.start()
+        await cluster.wait_ready(30)
+        async with AsyncExitStack() as stack:
+            return await TRIALS[name](Bench(cluster, stack, scale))
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.load", description=__doc__)
+    parser.add_argument("--only", nargs="+", choices=TRIALS, default=TRIALS)
+    parser.add_argument("--scale", type=float, default=1.0, help="of counts and times")
+    given, missed = parser.parse_args(), 0
+    raise_limit()
+    logging.disable(logging.WARNING)  # a thousand clients would each tell of every outage
+    print("| trial | figure | measured | at most |\n|---|---|--:|--:|", flush=True)
+    for name in given.only:
+        title = TRIALS[name].__doc__
+        print(f"{title} ...", file=sys.stderr)
+        for figure in asyncio.run(measure(name, given.scale)):
+            value = f"{figure.value:,.1f}".removesuffix(".0") + ("" if figure.is_met else " MISSED")
+            most = "" if figure.most is None else figure.most
+            print(f"| {title} | {figure.name} | {value} | {most} |", flush=True)
+            title, missed = "", missed + (not figure.is_met)
+    return bool(missed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
