@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -95,6 +96,27 @@ async def test_a_refused_transaction_says_nothing_of_the_state(path: Path) -> No
             async with cluster.transaction() as t:
                 t.do(stock.add, -1)
                 t.do(stock.add, -1)
+    passed(path)
+
+
+@pytest.mark.parametrize("is_maker_recorded", [True, False])
+@pytest.mark.parametrize(("made", "opened"), [(2, 9), (9, 2)])
+@pytest.mark.filterwarnings("ignore:.*counter")
+def test_the_bounds_of_a_counter_are_those_of_its_maker(
+    path: Path, made: int, opened: int, is_maker_recorded: bool
+) -> None:
+    async def program(high: int, amount: int) -> None:
+        async with folkmoot.open() as cluster:
+            with suppress(folkmoot.OutOfBounds):
+                await cluster.counter("c", bounds=(0, high)).add(amount)
+
+    async def run(simulation: Simulation) -> None:
+        await simulation.start(program, made, 1)
+        if not is_maker_recorded:
+            path.unlink()
+        await simulation.start(program, opened, 5)
+
+    simulate(run, seed=1)
     passed(path)
 
 

@@ -5,7 +5,6 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -13,15 +12,31 @@ from folkmoot.history.calls import DELETED, UNKNOWN, Resource
 from folkmoot.history.models.part import Part, becomes, equals, field, fits
 
 
-def _add(value: Any, amount: int, total: Any) -> Iterator[Any]:
+class Bounds(NamedTuple):
+    """The least and the greatest value of a counter."""
+
+    low: int = -(1 << 63)
+    high: int = (1 << 63) - 1
+
+    def allow(self, value: Any) -> bool:
+        """Tell whether a value, which may be unknown, can lie within them."""
+        return value is UNKNOWN or bool(self.low <= value <= self.high)
+
+
+def _add(value: Any, amount: int, total: Any, bounds: Bounds) -> Iterator[Any]:
     after = total if value is UNKNOWN else value + amount
-    if fits(after, total):
+    if fits(after, total) and bounds.allow(after):
         yield after
 
 
-def _swap(value: Any, expected: int, new: int) -> Iterator[int]:
-    if fits(value, expected):
+def _swap(value: Any, expected: Any, new: int, bounds: Bounds) -> Iterator[int]:
+    if fits(value, expected) and bounds.allow(new):
         yield new
+
+
+def _refuse(value: Any, seen: int, may_be_needed: bool) -> Iterator[int]:
+    if fits(value, seen) and may_be_needed:
+        yield seen
 
 
 def _differs(value: Any, expected: int) -> Iterator[Any]:
@@ -29,25 +44,36 @@ def _differs(value: Any, expected: int) -> Iterator[Any]:
         yield value
 
 
+def _bounds(config: dict[str, Any]) -> Bounds:
+    return Bounds(**{name: config[name] for name in Bounds._fields if name in config})
+
+
 def counter(resource: Resource) -> Iterator[Part]:
-    """The state is the value."""
-    zeros = {min(max(0, one.get("low", 0)), one.get("high", math.inf)) for one in resource.configs}
+    """The state is the value. A change is refused if, and only if, it would leave the bounds."""
+    given = {_bounds(config) for config in resource.configs}
+    zeros = {min(max(0, low), high) for low, high in given}
     if len(zeros) != 1:
         return  # an idle counter is made anew by the next client, so it may jump between them
     (zero,) = zeros
-    part = Part("", [zero if resource.is_new else UNKNOWN])
+    # Any of the clients may have made it. An older counter may have bounds that none of them names.
+    lows, highs = zip(*given, strict=True)
+    widest = Bounds(min(lows), max(highs)) if resource.is_new else Bounds()
+    label = "" if widest == Bounds() else f"bounds {widest.low} to {widest.high}"
+    part = Part(label, [zero if resource.is_new else UNKNOWN])
     for call in resource.calls:
         match call.name, call.error:
             case "add" | "set" | "compare_and_set", "out_of_bounds":
-                part.add(call, equals, call.output)
+                wanted = call.args[-1] + (call.output if call.name == "add" else 0)
+                is_allowed = resource.is_new and all(one.allow(wanted) for one in given)
+                part.add(call, _refuse, call.output, not is_allowed)
             case "add", "":
-                part.add(call, _add, call.args[0], field(call.output, 0))
+                part.add(call, _add, call.args[0], field(call.output, 0), widest)
             case "set", "":
-                part.add(call, becomes, call.args[0])
+                part.add(call, _swap, UNKNOWN, call.args[0], widest)
             case "compare_and_set", "" if call.output is None:
                 part.add(call, _differs, call.args[0])
             case "compare_and_set", "":
-                part.add(call, _swap, *call.args)
+                part.add(call, _swap, *call.args, widest)
             case "get", "":
                 part.add(call, equals, call.output)
             case "wait_for", "" if end := call.end_of_wait:
