@@ -46,7 +46,9 @@ async def measure(servers: LocalCluster) -> None:
     tally = check(read([path])).tallies["map"]
     print(f"| bytes for each write | {path.stat().st_size / tally.calls:.0f} |")
     seconds = time.process_time() - began
-    print(f"| seconds to find {tally.calls:,} writes {tally.verdict.name.lower()} | {seconds:.1f} |")
+    print(
+        f"| seconds to find {tally.calls:,} writes {tally.verdict.name.lower()} | {seconds:.1f} |"
+    )
 
 
 if __name__ == "__main__":

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
 
-import attrs
-
 from folkmoot.cli.output import Output
 from folkmoot.cli.progress_bar import ProgressLine
 from folkmoot.core.errors import UsageError

@@ -49,7 +49,8 @@ class Session:
     id: int = 0
     alive_at: float = 0
     """When it sent the last command that succeeded. It may have ended at any time since."""
-    has_taken_over: bool = False
+    took_over_at: float = NEVER
+    """The log index at which it first took over the grants of another session."""
 
 
 @attrs.define(eq=False)
@@ -70,6 +71,8 @@ class Call:
     """Its place in the log, according to the cluster."""
     is_read: bool = False
     session: Session = attrs.field(factory=Session)
+    step: int = 0
+    """Its place in a transaction, from 1; 0 outside of one."""
     event: Call | None = None
     """If it had to wait: the same call, with the event that ended the wait as its answer."""
     place: str = ""
@@ -102,7 +105,7 @@ class Resource:
     name: str
     calls: list[Call] = attrs.field(factory=list)
     configs: list[dict[str, Any]] = attrs.field(factory=list)
-    """What clients have opened it with. Whoever made it has decided."""
+    """What clients have opened it with. That of an older resource may not be among them."""
     is_new: bool = True
     """Whether it was made during the recording. If not, its first state is unknown."""
 

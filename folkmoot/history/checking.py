@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-from typing import Any
+from collections.abc import Callable, Iterator
 from itertools import accumulate
 from operator import attrgetter
-from collections.abc import Callable, Iterator
+from typing import Any
 
 import attrs
 

@@ -40,20 +40,44 @@ class _Cluster:
         """List with each resource what was done about it elsewhere."""
         directory = self.resource("", "")
         for call in directory.effective("take_over"):
-            call.session.has_taken_over = True
+            call.session.took_over_at = min(call.session.took_over_at, call.index)
         for call in directory.effective("delete"):
             if resource := self.by_id.get(call.arg(0)):
                 resource.calls.append(attrs.evolve(call, name=DELETED, args=()))
         for call, resource_id, token in self.fenced:
             if call.is_answered and not call.error and (resource := self.by_id.get(resource_id)):
-                resource.calls.append(attrs.evolve(call, name=FENCED, args=(token,), event=None))
+                index = call.index - call.step  # a transaction's fences are judged before it
+                fenced = attrs.evolve(call, name=FENCED, args=(token,), index=index, step=0)
+                resource.calls.append(fenced)
+        self._mark_new()
+        self._move_reads_out_of_transactions()
+        return [one for one in self.resources.values() if one is not directory and one.calls]
+
+    def _mark_new(self) -> None:
         # Sessions and resources alike have the index of the entry that made them as their id.
         beginning = min(self.sessions, default=NEVER)
-        new = set(self.by_id.values())
-        new -= {resource for number, resource in self.by_id.items() if number < beginning}
+        first_ids = {self.by_id[number]: number for number in sorted(self.by_id, reverse=True)}
         for resource in self.resources.values():
-            resource.is_new = resource in new
-        return [one for one in self.resources.values() if one is not directory and one.calls]
+            made_at = first_ids.get(resource, 0)
+            # An older one may have been seen, become empty, and been made anew under another id.
+            earlier = (call for call in resource.calls if call.is_answered and call.index < made_at)
+            resource.is_new = made_at > beginning and not any(
+                _has_content(c.output) for c in earlier
+            )
+
+    def _move_reads_out_of_transactions(self) -> None:
+        """A read whose index lies inside of a transaction must have seen all of it."""
+        calls = [call for resource in self.resources.values() for call in resource.calls]
+        goes_on = {call.index - 1 for call in calls if call.step > 1 and not call.error}
+        for call in calls:
+            while call.is_read and call.index in goes_on:
+                call.index += 1
+
+
+def _has_content(output: Any) -> bool:
+    if type(output) is tuple:
+        return any(map(_has_content, output))
+    return output not in (None, 0) and type(output) is not dict
 
 
 @attrs.define
@@ -61,8 +85,7 @@ class _Client:
     name: str
     cluster: _Cluster
     clock_offset: int
-    unanswered: dict[int, tuple[Call, Resource, bool]] = attrs.field(factory=dict)
-    """Each with whether it is a part of a transaction."""
+    unanswered: dict[int, tuple[Call, Resource]] = attrs.field(factory=dict)
     requests: dict[tuple[Resource, int], Call] = attrs.field(factory=dict)
 
 
@@ -195,7 +218,8 @@ def _resource(client: _Client, line: Line) -> Resource:
 def _command(client: _Client, line: Line, call: Call) -> None:
     resource, session_id = _resource(client, line), int(line["session"])
     call.session = client.cluster.sessions.setdefault(session_id, Session(session_id))
-    client.unanswered[line["id"]] = call, resource, "transaction" in line
+    client.unanswered[line["id"]] = call, resource
+    call.step = int(line["id"] - line.get("transaction", line["id"]))
     if "fence" in line:
         resource_id, token = map(int, line["fence"])
         client.cluster.fenced.append((call, resource_id, token))
@@ -204,7 +228,7 @@ def _command(client: _Client, line: Line, call: Call) -> None:
 
 
 def _answer(client: _Client, line: Line, ended: int) -> None:
-    call, resource, is_in_transaction = client.unanswered.pop(line["id"])
+    call, resource = client.unanswered.pop(line["id"])
     if "resource_id" in line:
         client.cluster.by_id[int(line["resource_id"])] = resource
     if line.get("applied", "no") != "no":
@@ -212,7 +236,7 @@ def _answer(client: _Client, line: Line, ended: int) -> None:
     call.ended, call.index, call.output = ended, int(line["index"]), _frozen(line["output"])
     if "error" not in line:
         call.session.alive_at = max(call.session.alive_at, call.began)
-    elif is_in_transaction:
+    elif call.step:
         call.error = "not_done"  # its own error speaks of a draft, which never became the state
     else:
         call.error = str(line["error"])
@@ -227,12 +251,9 @@ def _read(client: _Client, line: Line, call: Call, ended: int) -> None:
 
 
 def _event(client: _Client, line: Line, ended: int) -> None:
-    match _frozen(line["output"]):  # a machine of the user's may send anything under these kinds
-        case (int(request), *answer) if call := client.requests.get(
-            (_resource(client, line), request)
-        ):
-            index = int(line["index"])
-            call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer))
+    request, *answer = _frozen(line["output"])
+    if call := client.requests.get((_resource(client, line), request)):
+        call.event = attrs.evolve(call, ended=ended, index=int(line["index"]), output=tuple(answer))
 
 
 def _cut(resource: Resource, end: float) -> None:

@@ -23,6 +23,7 @@ from folkmoot.core.client.resource import ReadCall
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation
+from folkmoot.history.models import MODELS
 
 if TYPE_CHECKING:
     from folkmoot.core.session.effects import SessionEffects
@@ -38,6 +39,8 @@ VALUE_BYTES_MAX = 48
 _ENDS_OF_WAITS = frozenset({"grant", "done"})
 _DIRECTORY_CALLS = frozenset({"find", "delete", "take_over"})
 """What the models need of the directory. Its other calls may carry secrets."""
+_FIRST_ARGUMENT_ONLY = frozenset({"take_over", "nack"})
+"""Behind it are a secret, or the text of an exception."""
 
 
 def _as_json(value: bytes) -> dict[str, str]:
@@ -96,7 +99,11 @@ class FileRecorder:
             self._call(command, now)
             self._last_sent = command.number
         for notice in effects.notices:
-            if isinstance(notice, Event) and notice.kind in _ENDS_OF_WAITS:
+            if (
+                isinstance(notice, Event)
+                and notice.kind in _ENDS_OF_WAITS
+                and self._is_modelled(notice.target)
+            ):
                 what = {"output": notice.payload, "index": notice.index}
                 self._add("event", now, self._where(notice.target) | what)
         if self._lines:
@@ -116,7 +123,7 @@ class FileRecorder:
         if fields := self._input(command, command.body[command.head_bytes :]):
             fields["id"], fields["session"] = command.number, command.session_id
             if command.together:
-                fields["transaction"] = True
+                fields["transaction"] = command.together[0].number
             self._add("call", now, fields)
 
     def _return(self, command: Command, now: int) -> None:
@@ -128,27 +135,37 @@ class FileRecorder:
             if (error := command.error) is not None:
                 fields["error"], fields["applied"] = error.code, error.applied
                 fields["output"] = getattr(error, "data", None)
+            if not self._is_modelled(command.target):
+                fields["output"] = None
             self._add("return", now, fields)
 
     def _read(self, read: ReadCall, now: int) -> None:
         if read.error is None and (fields := self._input(read, read.body)):
             fields |= {"began": read.began, "consistency": read.consistency.name.lower()}
-            self._add("read", now, fields | {"output": read.value, "index": read.index})
+            has_exceptions = fields["input"][0] == "dead"
+            output = read.value if self._is_modelled(read.target) and not has_exceptions else None
+            self._add("read", now, fields | {"output": output, "index": read.index})
 
     def _input(self, operation: SentOperation, body: bytes) -> dict[str, Any] | None:
         array_header = b"\x93" if operation.fenced else b"\x92"
         name, args, *fence = msgpack.unpackb(array_header + body, strict_map_key=False)
-        if operation.target is self._core.targets.directory:
-            if name not in _DIRECTORY_CALLS and not fence:
-                return None
-            args = args[:1]  # take_over has its secret behind that
+        is_directory = operation.target is self._core.targets.directory
+        if is_directory and name not in _DIRECTORY_CALLS and not fence:
+            return None
+        if name in _FIRST_ARGUMENT_ONLY:
+            args = args[:1]
         fields = self._where(operation.target)
-        fields["input"] = [name, *args]
-        if operation.target.config:
+        is_modelled = self._is_modelled(operation.target)
+        fields["input"] = [name, *args] if is_modelled else [name]
+        if is_modelled and operation.target.config:
             fields["config"] = operation.target.config
         if fence:
             fields["fence"] = fence[0]
         return fields
+
+    def _is_modelled(self, target: Target) -> bool:
+        """Tell whether its arguments and answers are needed. Those of users' machines are not."""
+        return target.type_name in MODELS or target is self._core.targets.directory
 
     def _where(self, target: Target) -> dict[str, Any]:
         if target is self._core.targets.directory:

@@ -9,7 +9,8 @@ it fast, and none of them changes a verdict:
   then takes one step for each operation, however many were concurrent.
 - An operation whose outcome is unknown is OPTIONAL: it may take effect at any time after its call,
   or never. Of two ways to the same place, the one that has used fewer of them can do all that the
-  other can. Of equal optional operations only the earliest is tried.
+  other can. Of equal optional operations only the earliest is tried. A run of them from one session
+  counts as one deviation, because that is what a killed client leaves.
 - A read that fits is taken at once: waiting cannot help anything else.
 """
 
@@ -25,7 +26,7 @@ from typing import Any, NamedTuple
 
 import attrs
 
-from folkmoot.history.calls import NEVER, Call
+from folkmoot.history.calls import NEVER, Call, Session
 
 Rule = Callable[..., Iterable[Any]]
 """(state, *args) -> the states that may follow; none if that cannot have happened in this state."""
@@ -83,6 +84,8 @@ class _Node(NamedTuple):
     used: int
     """Bit n: optional operation n is among them."""
     state: Hashable
+    guesses: int = 0
+    """How often optional operations were brought in."""
     last: Operation | None = None
     parent: _Node | None = None
 
@@ -149,11 +152,11 @@ class _Search:
             ways = self._seen.setdefault((node.first, node.ahead, node.state), [])
             if all(used & ~node.used for used in ways):
                 ways.append(node.used)
-                self._bytes += NODE_BYTES + sys.getsizeof(node.state)
+                self._bytes += NODE_BYTES + _size_bytes(node.state)
                 self._enqueue(node, deviates=False)
 
     def _enqueue(self, node: _Node, *, deviates: bool) -> None:
-        cost = node.ahead.bit_count() + node.used.bit_count() + deviates - node.first
+        cost = node.ahead.bit_count() + node.guesses + deviates - node.first
         heapq.heappush(self._queue, (cost, -next(self._serial), deviates, node))
 
     def _deadline(self, node: _Node) -> float:
@@ -174,7 +177,9 @@ class _Search:
         while ahead & 1:
             first, ahead = first + 1, ahead >> 1
         states = operation.rule(node.state, *operation.args)
-        return [_Node(first, ahead, node.used, state, operation, node) for state in states]
+        return [
+            _Node(first, ahead, node.used, state, node.guesses, operation, node) for state in states
+        ]
 
     def _deviations(self, node: _Node) -> Iterator[_Node]:
         """Yield what may follow if anything but the first remaining operation is next."""
@@ -185,15 +190,28 @@ class _Search:
                 break
             yield from self._take(node, at - node.first, deadline)
             at += 1
+        yield from self._guesses(node, deadline)
+
+    def _guesses(self, node: _Node, deadline: float) -> Iterator[_Node]:
+        """Yield what may follow from an optional operation, or from a session's first few."""
         tried = set()
+        runs: dict[Session, _Node] = {}
         for number, operation in enumerate(self._optional):
             if operation.call.began > deadline:
                 break
-            if not node.used >> number & 1 and (operation.rule, operation.args) not in tried:
-                tried.add((operation.rule, operation.args))
-                used = node.used | 1 << number
-                for state in operation.rule(node.state, *operation.args):
-                    yield _Node(node.first, node.ahead, used, state, operation, node)
+            if node.used >> number & 1:
+                continue
+            session, step = operation.call.session, (operation.rule, operation.args)
+            origins = [] if step in tried else [node]
+            origins += [runs[session]] if session in runs else []
+            tried.add(step)
+            for origin in origins:
+                used = origin.used | 1 << number
+                for state in operation.rule(origin.state, *operation.args):
+                    runs[session] = _Node(
+                        node.first, node.ahead, used, state, node.guesses + 1, operation, origin
+                    )
+                    yield runs[session]
 
     def _failure(self, verdict: Verdict, best: _Node) -> Result:
         behind = enumerate(self._answered[best.first :])
@@ -202,6 +220,11 @@ class _Search:
         stuck = remaining[0] if self._in_log_order else overdue
         overtaken = overdue if overdue.call.ended < stuck.call.began else None
         return Result(verdict, _order(best), best.state, stuck, overtaken)
+
+
+def _size_bytes(state: Any) -> int:
+    fields = state if hasattr(state, "_fields") else ()
+    return sum(map(sys.getsizeof, (state, *fields)))
 
 
 def _minima_from(times: list[float]) -> list[float]:

@@ -13,7 +13,7 @@ from tests.history.test_models import told
 
 GOOD = told("map: good\na: set('<k>', 'x') -> 5\nb: read get('<k>') -> 'x'")
 BAD = GOOD.replace('"output": "x"', '"output": null')
-ROLLED_BACK = BAD.replace('"get", "<k>"', '"get", "other"').replace('"index": 2', '"index": 0')
+ROLLED_BACK = BAD.replace('"get", "<k>"', '"get", "other"').replace('"index": 1002', '"index": 0')
 Run = Callable[..., tuple[int, str]]
 
 
@@ -32,10 +32,10 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     [
         (GOOD, [], 0, "LINEARIZABLE: 2 of 2 calls"),
         (GOOD + '{"kind": "ca', [], 0, "h:7 is cut off"),
-        (BAD, [], 2, "This cannot follow: get('<k>') -> None by b (h:6, log index 2)"),
+        (BAD, [], 2, "This cannot follow: get('<k>') -> None by b (h:6, log index 1002)"),
         (BAD.replace('"linearizable"', '"sequential"'), [], 0, "1 sequential reads"),
-        (GOOD.replace('"index": 2', '"index": 0'), [], 2, "earlier in the log"),
-        (GOOD.replace('"index": 2', '"index": 0'), ["--black-box"], 0, "LINEARIZABLE"),
+        (GOOD.replace('"index": 1002', '"index": 0'), [], 2, "earlier in the log"),
+        (GOOD.replace('"index": 1002', '"index": 0'), ["--black-box"], 0, "LINEARIZABLE"),
         (GOOD.replace('"clock": "c"', '"clock": "d"', 1), [], 3, "--skew"),
         (BAD, ["--skew", "1", "--black-box"], 0, "LINEARIZABLE"),
         (GOOD, ["--seconds", "1e-9"], 3, "UNDECIDED"),

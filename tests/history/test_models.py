@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import re
 from ast import literal_eval
@@ -19,6 +20,11 @@ from folkmoot.primitives._grant_queue import GrantQueue
 from tests.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
+IGNORED = {
+    *("subscribe", "unsubscribe", "withdraw", "group.send", "registry.send", "queue.limit"),
+    *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
+}
+"""Commands that need no case: they change nothing that the model keeps."""
 CHOICE = re.compile(r"\{\{(.*?) \|\| (.*?)\}\}")
 STEP = re.compile(r"(\w): (read )?(\w+)(?:\((.*)\))?(?: fence (\d+))? -> (?:!(\w+) )?(.*)")
 
@@ -33,7 +39,7 @@ def lines_of(story: str) -> Iterator[dict[str, Any]]:
         found = STEP.fullmatch(step)
         assert found, step
         client, is_read, name, args, token, error, output = found.groups()
-        line = {"client": client, "id": number, "index": number, "session": ord(client)}
+        line = {"client": client, "id": number, "index": 1000 + number, "session": ord(client)}
         line |= {"type": kind, "resource": "r", "config": literal_eval(config or "{}")}
         line |= {"input": [name, *literal_eval(f"[{args}]")], "resource_id": 1000}
         line |= {"began": 10 * number, "time": 10 * number + 1, "consistency": "linearizable"}
@@ -70,6 +76,15 @@ def test_one_wrong_answer_is_enough(story: str, tmp_path: Path) -> None:
 def test_each_primitive_has_a_model_and_each_model_a_story() -> None:
     assert MODELS.keys() == MACHINES.keys(), "see docs/internals/adding.md"
     assert {MODELS[re.split("[: ]", story)[0]] for story in STORIES} == set(MODELS.values())
+
+
+@pytest.mark.parametrize("kind", MACHINES)
+def test_no_command_is_forgotten(kind: str) -> None:
+    """A command that its model does not know would make a correct cluster look wrong."""
+    source = Path(inspect.getfile(MODELS[kind])).read_text()
+    for name, method in inspect.getmembers(MACHINES[kind]):
+        if getattr(method, "folkmoot_operation", "") == "command":
+            assert f'"{name}"' in source or {name, f"{kind}.{name}"} & IGNORED, name
 
 
 @pytest.mark.parametrize("kind", sorted(MACHINES.keys() - {"set", "value", "multi_map"}))

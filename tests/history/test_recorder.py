@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 import folkmoot
 from folkmoot.history import recorder
 from folkmoot.history.checking import Report, check
+from folkmoot.history.models import MODELS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.testing import Simulation, simulate
@@ -150,3 +152,58 @@ async def test_a_file_that_cannot_be_opened_is_named(path: Path) -> None:
     path.mkdir()
     with pytest.raises(folkmoot.ConfigError, match=r"FOLKMOOT_HISTORY=.*history: Is a directory"):
         await folkmoot.open("memory://").start()
+
+
+@pytest.mark.anyio
+async def test_a_transaction_is_one_step(path: Path) -> None:
+    async with folkmoot.open("memory://") as cluster:
+        held, data = await cluster.lock("l").acquire(), cluster.map("m")
+        async with cluster.transaction() as t:
+            t.do(held.release)
+            t.do(data.set, "x", 1, fence=held)
+            t.do(data.set, "y", 1)
+        await data.get_many(["x", "y"])
+    passed(path)
+    *lines, torn = map(json.loads, path.read_text().splitlines())
+    torn["began"], torn["index"], torn["output"][1] = 0, lines[-2]["index"], None
+    path.write_text("\n".join(map(json.dumps, [*lines, torn])))
+    assert check(read([path])).verdict is Verdict.VIOLATION
+
+
+def test_an_older_map_that_is_made_anew(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def program(simulation: Simulation) -> None:
+        with monkeypatch.context() as unrecorded:
+            unrecorded.delenv("FOLKMOOT_HISTORY")
+            async with folkmoot.open() as cluster:
+                await cluster.map("m").set("k", 1, ttl=2)
+        async with folkmoot.open() as cluster:
+            assert await cluster.map("m").get("k") == 1
+            await simulation.sleep(120)
+            await cluster.map("m").clear()
+            await cluster.map("m").get("other")
+
+    async def run(simulation: Simulation) -> None:
+        await simulation.start(program, simulation)
+
+    simulate(run, seed=1)
+    passed(path)
+    path.write_text(path.read_text().replace('"output":null', '"output":"survivor"'))
+    assert check(read([path])).verdict is Verdict.VIOLATION
+
+
+@pytest.mark.anyio
+async def test_texts_that_no_model_needs_are_left_out(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delitem(MODELS, "map")  # it stands for a machine of the user's
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.map("m").set("secret", 1)
+        await cluster.map("m").items()
+        jobs = cluster.queue("q", attempts=1)
+        await jobs.put(1)
+        with suppress(ValueError):
+            async with jobs.take():
+                raise ValueError("secret")
+        assert "secret" in repr(await jobs.dead())
+    assert "secret" not in path.read_text()
+    passed(path)

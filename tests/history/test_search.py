@@ -40,6 +40,7 @@ def drawn(random: Random) -> list[Operation]:
         ended = NEVER if random.random() < 0.3 else began + random.randrange(6)
         args = [random.randrange(3) for _ in range(2 if rule is swap else 1)]
         operations.append(operation(began, ended, rule, *args, index=random.randrange(3)))
+        operations[-1].call.session = random.choice(operations).call.session
     return operations
 
 
@@ -107,6 +108,14 @@ def test_one_lost_answer_among_many_concurrent_calls_is_found_quickly() -> None:
 )
 def test_not_every_subset_is_tried(many: list[Operation]) -> None:
     assert verdict_within(100, [*many, operation(2, 3, equals, -1)]) is Verdict.VIOLATION
+
+
+def test_the_pipeline_of_a_killed_client_is_tried_in_its_order() -> None:
+    sent = [operation(0, NEVER, add, 1 << n) for n in range(60)]
+    for one in sent:
+        one.call.session = sent[0].call.session
+    read = operation(2, 3, equals, (1 << 40) - 1)
+    assert verdict_within(200, [*sent, read]) is Verdict.LINEARIZABLE
 
 
 def test_giving_up_is_no_pass() -> None:

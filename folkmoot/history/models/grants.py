@@ -97,8 +97,9 @@ def holders(resource: Resource) -> Iterator[Part]:
     claims: dict[int, Call] = {}
     for call in resource.effective("acquire", "drain", "campaign", "fire"):
         if token := _token(call):
+            is_repeated = token in claims
             claims[token], share = call, _share(resource.type_name, call)
-            is_heir = call.session.has_taken_over
+            is_heir = token >= call.session.took_over_at and not is_repeated
             part.add(call.event or call, _grant, token, share, is_heir, rank=token)
     _add_ends(part, resource, claims)
     _add_sightings(part, resource, claims)
@@ -143,7 +144,7 @@ def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> N
         if call.args[0] in claims:
             part.add(call, _holds, call.args[0])
     # An heir is listed as the holder before one of its tasks has claimed the grant.
-    certain = {token for token, claim in claims.items() if not claim.session.has_taken_over}
+    certain = {token for token, claim in claims.items() if token < claim.session.took_over_at}
     for call in resource.effective("leader", "describe"):
         if resource.type_name == "election":
             leader = call.output if call.name == "leader" else call.output["leader"]

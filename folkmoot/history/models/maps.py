@@ -126,7 +126,9 @@ def by_key(resource: Resource) -> Iterator[Part]:
             keys.removal(call)
     starts = [None if resource.is_new else Entry(expires=True, is_owned=True)]
     for key, own in keys.operations.items():
-        yield Part(f"key {key!r}", starts, _describe, own + keys.ranges_over(key))
+        yield Part(
+            f"key {key!r}", starts, _describe, own + keys.ranges_over(key, is_new=resource.is_new)
+        )
 
 
 class _Keys:
@@ -224,13 +226,14 @@ class _Keys:
                     high = key + "\0" if is_inclusive else key
                 self._nearest(call, low, high, output, _see, ascends=ascends)
 
-    def ranges_over(self, key: str) -> list[Operation]:
+    def ranges_over(self, key: str, *, is_new: bool) -> list[Operation]:
         """Return the operations on ranges that matter to a key.
 
-        Before it is first named, and once it has last been found absent, they say nothing new.
+        They say nothing before it is first named in a new map, or once it was last found absent.
         """
         own = [one.call for one in self.operations[key]]
-        first, last = min(call.began for call in own), max(call.ended for call in own)
+        first = min(call.began for call in own) if is_new else 0
+        last = max(call.ended for call in own)
         found = [
             operation
             for low, high, operation, excepted in self._ranges

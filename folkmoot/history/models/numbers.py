@@ -34,8 +34,9 @@ def _swap(value: Any, expected: Any, new: int, bounds: Bounds) -> Iterator[int]:
         yield new
 
 
-def _refuse(value: Any, seen: int, may_be_needed: bool) -> Iterator[int]:
-    if fits(value, seen) and may_be_needed:
+def _answer(value: Any, seen: int, is_justified: bool) -> Iterator[int]:
+    """A refusal, or the end of a wait, has shown the value."""
+    if fits(value, seen) and is_justified:
         yield seen
 
 
@@ -65,7 +66,7 @@ def counter(resource: Resource) -> Iterator[Part]:
             case "add" | "set" | "compare_and_set", "out_of_bounds":
                 wanted = call.args[-1] + (call.output if call.name == "add" else 0)
                 is_allowed = resource.is_new and all(one.allow(wanted) for one in given)
-                part.add(call, _refuse, call.output, not is_allowed)
+                part.add(call, _answer, call.output, not is_allowed)
             case "add", "":
                 part.add(call, _add, call.args[0], field(call.output, 0), widest)
             case "set", "":
@@ -77,7 +78,9 @@ def counter(resource: Resource) -> Iterator[Part]:
             case "get", "":
                 part.add(call, equals, call.output)
             case "wait_for", "" if end := call.end_of_wait:
-                part.add(end, equals, end.output[0], rank=1)
+                (_, low, high), seen = call.args, end.output[0]
+                is_reached = (low is None or low <= seen) and (high is None or seen <= high)
+                part.add(end, _answer, seen, is_reached, rank=1)
             case name, "" if name == DELETED:
                 part.add(call, becomes, zero)
     yield part

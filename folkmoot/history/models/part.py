@@ -58,4 +58,11 @@ def perhaps(call: Call) -> Call:
 def session_end(call: Call) -> Call:
     """Return the end of a call's session, which may have come after its last sign of life."""
     since = max(call.began, call.session.alive_at)
-    return Call(call.client, "end of session", (call.session.id,), since, place=call.place)
+    return Call(
+        call.client,
+        "end of session",
+        (call.session.id,),
+        since,
+        session=call.session,
+        place=call.place,
+    )
