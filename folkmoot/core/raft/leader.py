@@ -28,6 +28,7 @@ from contextlib import suppress
 
 from folkmoot.core.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
 from folkmoot.core.errors import ConditionFailed, Overloaded, Unavailable
+from folkmoot.core.raft.disk_lag import DiskLag
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
 from folkmoot.core.raft.heartbeat_rounds import Rounds
 from folkmoot.core.raft.membership import Configuration
@@ -36,7 +37,7 @@ from folkmoot.core.raft.quorum import committed, quorum_contact
 from folkmoot.core.raft.reads import LeaderReads
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
-from folkmoot.core.raft.trace import QuorumLost
+from folkmoot.core.raft.trace import DiskBehind, QuorumLost
 from folkmoot.core.raft.transfer import Transfer
 from folkmoot.core.types import NodeId
 
@@ -52,6 +53,7 @@ class LeaderState:
 
     __slots__ = (
         "_base_log_time",
+        "_disk_lag",
         "_heartbeat_at",
         "_is_changing",
         "_lease_share",
@@ -76,6 +78,7 @@ class LeaderState:
         self._rounds.start(state.now)
         self._replication = Replication(state, self._rounds)
         self._transfer = Transfer(state, self._replication)
+        self._disk_lag = DiskLag(state)
         self.reads = LeaderReads(state)
         self._heartbeat_at = state.now + config.heartbeat_s
         self._quorum_check_at = state.now + config.election_timeout_s
@@ -310,6 +313,15 @@ class LeaderState:
             self._transfer.repeat()
             if self._is_changing:
                 self._go_on_with_change()
+            self._hand_over_if_disk_lags()
+
+    def _hand_over_if_disk_lags(self) -> None:
+        """Bug F8: heartbeats would keep a leader in office that can apply nothing."""
+        lag_ms = self._disk_lag.overdue_ms(self.log_time())
+        if lag_ms:
+            self._state.effects.trace.append(DiskBehind(lag_ms))
+            with suppress(Unavailable):  # nobody can take over now: it is tried again later
+                self._transfer.start(None)
 
     def transfer(self, target: NodeId | None) -> None:
         """Start to hand over (§3.10). Raises UsageError or Unavailable when that cannot be."""

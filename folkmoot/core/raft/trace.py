@@ -109,6 +109,21 @@ class QuorumLost(TraceEvent):
 
 
 @attrs.frozen
+class DiskBehind(TraceEvent):
+    """The leader's disk lacks what the others committed `lag_ms` ago, so it hands over."""
+
+    severity = "warning"
+
+    lag_ms: int
+
+    def __str__(self) -> str:
+        return (
+            f"this server's disk is {self.lag_ms / 1000:.1f} s behind those of the other members, "
+            "so it hands leadership over: check the disk of its data directory"
+        )
+
+
+@attrs.frozen
 class TransferChanged(TraceEvent):
     """A leadership transfer started, told its target to campaign, or was given up (§3.10)."""
 
