@@ -251,3 +251,15 @@ def test_importing_the_package_is_light() -> None:
     theirs = {"sniffio", "idna", "typing_extensions"}  # what anyio itself needs
     theirs |= {"cython_runtime"}  # msgpack's
     assert loaded - ours - theirs - sys.stdlib_module_names == set()
+
+
+@pytest.mark.parametrize("effect", ["import socket", "import logging", "open('file')", "print()"])
+def test_bug_j7_no_module_that_applies_entries_can_reach_the_outside(effect: str) -> None:
+    machines = [
+        one
+        for one in SOURCES
+        if one.startswith("folkmoot.primitives.") and one.endswith("_machine")
+    ]
+    assert machines
+    for module in ("folkmoot.core.state.multiplexer", "folkmoot.core.state.commands", *machines):
+        assert len(faults(module, f"{SOURCES[module]}\n{effect}")) == 1, module

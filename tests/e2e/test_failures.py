@@ -215,7 +215,9 @@ async def start_holder(servers: LocalCluster) -> tuple[subprocess.Popen[str], in
     return holder, int(line.split()[1])
 
 
-async def test_a_paused_holder_is_cancelled_before_it_acts_again(servers: LocalCluster) -> None:
+async def test_bug_i1_a_paused_holder_is_cancelled_before_it_acts_again(
+    servers: LocalCluster,
+) -> None:
     """Bug I1: SIGSTOP a holder for longer than its session; another gets the lock meanwhile."""
     holder, token = await start_holder(servers)
     try:

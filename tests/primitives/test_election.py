@@ -99,7 +99,7 @@ async def test_a_candidate_times_out_in_the_log() -> None:
                 pytest.fail("waits for itself")
 
 
-async def test_i4_a_cancelled_candidacy_is_withdrawn() -> None:
+async def test_bug_i4_a_cancelled_candidacy_is_withdrawn() -> None:
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         for turns in range(20):
@@ -114,7 +114,7 @@ async def test_i4_a_cancelled_candidacy_is_withdrawn() -> None:
             assert await names(a) == (None, [])
 
 
-async def test_i3_a_transfer_waits_for_the_leaders_code_to_end() -> None:
+async def test_bug_i3_a_transfer_waits_for_the_leaders_code_to_end() -> None:
     """No two lead over a transfer (CURATOR-696), however long the leader cleans up."""
     async with rig() as cluster:
         a, b, c = [await cluster.client(name) for name in "abc"]

@@ -248,7 +248,7 @@ TestElectionAgainstList = ElectionAgainstList.TestCase
 TestElectionAgainstList.settings = settings(max_examples=150, stateful_step_count=30)
 
 
-def test_i1_a_deposed_leaders_token_is_fenced() -> None:
+def test_bug_i1_a_deposed_leaders_token_is_fenced() -> None:
     election = Harness(ElectionMachine)
     _, paused = election.command(1, "campaign", 1, b"", 0, None)
     election.command(2, "campaign", 1, b"", 0, None)
@@ -260,7 +260,7 @@ def test_i1_a_deposed_leaders_token_is_fenced() -> None:
         election.command(1, "proclaim", paused, b"still me")
 
 
-def test_i3_no_two_lead_over_any_transfer() -> None:
+def test_bug_i3_no_two_lead_over_any_transfer() -> None:
     """Double leader (CURATOR-696): while the leader has not resigned, its reign goes on."""
     election = Harness(ElectionMachine)
     _, first = election.command(1, "campaign", 1, b"", 0, None)

@@ -42,7 +42,7 @@ async def start(
 
 
 @pytest.mark.parametrize("moment", ["unsent", "unanswered", "waiting", "granted"])
-async def test_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
+async def test_bug_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
     """Acquire given up at the client but queued at the server, at every interleaving."""
     async with rig() as cluster:
         a, b, c = [await cluster.client(name) for name in "abc"]
@@ -83,7 +83,7 @@ async def test_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
 
 
 @pytest.mark.parametrize("what", ["acquire", "hold"])
-async def test_i4_a_cancellation_in_any_turn_leaves_the_lock_free(what: str) -> None:
+async def test_bug_i4_a_cancellation_in_any_turn_leaves_the_lock_free(what: str) -> None:
     """From before the command is sent until long after the grant has arrived, turn by turn."""
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
@@ -202,7 +202,7 @@ async def test_a_wait_survives_a_new_connection() -> None:
 # Guarded bodies
 
 
-async def test_i3_the_body_is_cancelled_when_the_session_expires() -> None:
+async def test_bug_i3_the_body_is_cancelled_when_the_session_expires() -> None:
     """Client thinks it still holds the lock after the loss of its session (CURATOR-696)."""
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
@@ -229,7 +229,9 @@ async def test_i3_the_body_is_cancelled_when_the_session_expires() -> None:
         assert (await lock(b).acquire_nowait()).held
 
 
-async def test_i3_the_body_is_cancelled_at_the_local_deadline_before_the_cluster_grants() -> None:
+async def test_bug_i3_the_body_is_cancelled_at_the_local_deadline_before_the_cluster_grants() -> (
+    None
+):
     """Nothing arrives from the cluster, which has not expired the session yet."""
     async with rig() as cluster:
         a, b = await cluster.client("a", session_timeout_s=0.3), await cluster.client("b")

@@ -239,7 +239,7 @@ def test_breaking_the_delay_forgets_its_deadline() -> None:
     assert lock.machine.idle()
 
 
-def test_i1_the_token_rises_and_the_old_one_is_fenced() -> None:
+def test_bug_i1_the_token_rises_and_the_old_one_is_fenced() -> None:
     """Two holders: an owner paused past its expiry (Jepsen on etcd; Kleppmann)."""
     lock = Harness(LockMachine)
     paused = lock.command(1, "acquire", 1, None)
@@ -254,7 +254,7 @@ def test_i1_the_token_rises_and_the_old_one_is_fenced() -> None:
     assert lock.machine.holds_grant(grant.payload[1])
 
 
-def test_i2_no_waiter_is_granted_after_its_session_ended() -> None:
+def test_bug_i2_no_waiter_is_granted_after_its_session_ended() -> None:
     """Waiter granted after its own session died (etcd 3.4.3)."""
     lock = Harness(LockMachine)
     token = lock.command(1, "acquire", 1, None)
@@ -288,7 +288,7 @@ def test_h8_a_dead_sessions_lock_is_free_in_the_very_entry() -> None:
 
 
 @pytest.mark.parametrize("crossing", ["waiting", "granted", "timed out", "broken", "never made"])
-def test_i4_a_withdrawal_leaves_no_ghost_behind(crossing: str) -> None:
+def test_bug_i4_a_withdrawal_leaves_no_ghost_behind(crossing: str) -> None:
     """Acquire given up at the client but queued at the server (Hazelcast's FencedLock)."""
     lock = Harness(LockMachine)
     token = lock.command(1, "acquire", 1, None)

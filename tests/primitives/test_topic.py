@@ -70,7 +70,7 @@ async def test_since_gives_the_retained_first_and_misses_nothing_between(
         assert mine.revision > revisions[-1]
 
 
-async def test_a_gap_is_told_where_the_retention_has_passed() -> None:
+async def test_bug_h5_a_gap_is_told_where_the_retention_has_passed() -> None:
     async with rig() as cluster:
         client = await cluster.client()
         mine = topic(client, count=2)
@@ -236,7 +236,7 @@ async def test_a_message_of_another_type_comes_as_one_that_says_so() -> None:
             assert await read(deliveries, 1) == ["fine"]
 
 
-async def test_a_fenced_publish_is_refused_once_the_grant_has_ended() -> None:
+async def test_bug_i1_a_fenced_publish_is_refused_once_the_grant_has_ended() -> None:
     """I1: the token of a lock that has passed on."""
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")

@@ -6,7 +6,7 @@ The session timeout is 3 s: the local deadline lies 2.7 s after the last acknowl
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import anyio
@@ -15,7 +15,7 @@ import trio
 import trio.testing
 
 from folkmoot.core.client.client import Client
-from folkmoot.core.config import ClientConfig
+from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OperationTimeout, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.timeouts import Timeouts
 from folkmoot.core.types import ConnectionState
@@ -81,6 +81,20 @@ async def test_a_timeout_before_sending_says_not_applied_and_names_the_address()
         network.heal()
         await resource.command("add", 1)
         assert standalone.multiplexer.query(0, [["n", "counter", 1, {}], "get", []]) == 1
+
+
+@in_virtual_time
+async def test_bug_k4_retries_leave_no_more_than_one_window_of_stale_work() -> None:
+    """A caller retries a hundred times at a server that does not get round to answering."""
+    async with world(limits=LimitsConfig(session_window=8)) as (client, standalone, _):
+        resource = client.resource("n", "counter")
+        await resource.command("add", 1)
+        standalone.hold()
+        for _attempt in range(100):
+            with suppress(OperationTimeout, OutcomeUnknown):
+                await resource.command("add", 1, timeout=0.002)
+        standalone.release()
+        assert (await resource.command("add", 1, timeout=0.1))[0] == 1 + 8 + 1
 
 
 @in_virtual_time

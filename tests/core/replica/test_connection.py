@@ -90,7 +90,7 @@ class Told:
         return found
 
 
-def test_result_then_events_of_one_entry() -> None:
+def test_bug_h2_result_then_events_of_one_entry() -> None:
     told = Told()
     told.answer(10, [1])
     told.publish(10)
@@ -177,7 +177,7 @@ def test_the_end_of_a_session_is_told_behind_its_last_answers() -> None:
     st.sets(st.integers(1, 40), max_size=12),
     st.integers(0, 40),
 )
-def test_every_event_leaves_after_its_own_result_and_before_any_later_one(
+def test_bug_h2_every_event_leaves_after_its_own_result_and_before_any_later_one(
     groups: list[tuple[int, int]], events: set[int], told_at: int
 ) -> None:
     """Whenever the client is told: it may have been away, or not read, until `told_at`."""

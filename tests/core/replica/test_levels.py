@@ -59,7 +59,7 @@ def level(world: Members) -> int:
     return level_of(world.elect().replica.multiplexer.levels, "steps")
 
 
-def test_what_a_command_does_changes_once_all_members_know_the_new_version() -> None:
+def test_bug_j5_what_a_command_does_changes_once_all_members_know_the_new_version() -> None:
     world = Members(registry=OLD)
     world.start()
     world.open()

@@ -137,7 +137,7 @@ def test_no_golden_file_is_left_over() -> None:
     assert set(FILES) == {(disk, name) for disk in DISKS for name in golden(disk)}
 
 
-def test_the_golden_files_open() -> None:
+def test_bug_j6_the_golden_files_open() -> None:
     log = Log(MemoryFiles(golden("log")))
     assert log.all() == [batch(1, count=3), *batches(4, 5), *batches(6, 8, 3)]
     assert log.store.hard_state == HardState(3, None)
@@ -145,7 +145,7 @@ def test_the_golden_files_open() -> None:
     assert log.store.recovered.torn_tail is None
 
 
-def test_the_golden_snapshot_opens() -> None:
+def test_bug_j6_the_golden_snapshot_opens() -> None:
     store = Log(MemoryFiles(golden("compacted"))).store
     assert (store.start, store.compaction) == (LogPoint(4, 1, 10), LogPoint(7, 1, 1010))
     assert [one.first_index for one in store.batches()] == [5, 8]
@@ -155,7 +155,7 @@ def test_the_golden_snapshot_opens() -> None:
 
 
 @pytest.mark.parametrize(("version", "disk"), [(1, "log"), (2, "compacted")])
-def test_a_manifest_of_an_earlier_version_is_read(version: int, disk: str) -> None:
+def test_bug_j6_a_manifest_of_an_earlier_version_is_read(version: int, disk: str) -> None:
     """The cluster's id stood in the files of a directory then, as it was known before them."""
     old = manifest.decode_manifest(as_bytes(GOLDEN / f"MANIFEST-version-{version}.hex"))
     present = manifest.decode_manifest(golden(disk)["MANIFEST"])

@@ -1,0 +1,111 @@
+"""Known bugs that only whole servers and their clients show (docs/internals/known-bugs.md)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from folkmoot.core.batch import Group, Kind
+from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.replica.member_frames import FORWARD, encode_forward
+from tests.core.members import Members, Wired
+from tests.core.replica.test_client_turns import ADD, Client
+from tests.core.replica.test_forwarding import follower_with_clients
+
+GET = [ADD[0], "get", []]
+
+
+def isolate(world: Members, node_id: int) -> None:
+    world.pass_on = lambda one: [] if node_id in (one.sender, one.target) else [one]
+
+
+def heal(world: Members) -> None:
+    world.pass_on = lambda one: [one]
+
+
+def values_read(client: Client) -> list[Any]:
+    return [value for _, _, values, _ in client.heard(FrameType.READ_RESULTS) for value in values]
+
+
+def test_bug_b15_commands_that_a_deposed_leader_took_are_all_answered() -> None:
+    world, _, _ = follower_with_clients(0)
+    old = world.leader_id
+    client = Client(world, old)
+    isolate(world, old)
+    client.send(client.commands(*[ADD] * 100))
+    world.until(lambda: world.leader_id not in (0, old))
+    heal(world)
+    world.until(lambda: client.answered == 100, seconds=2.0)
+    assert world[old].replica.multiplexer.query(0, GET) == 100
+
+
+@pytest.mark.parametrize(("pause_s", "answers"), [(0.0, [0]), (60.0, [])])
+def test_bug_c6_a_pause_after_the_first_look_at_the_lease_holds_the_read_back(
+    pause_s: float, answers: list[int]
+) -> None:
+    world, _, _ = follower_with_clients(0)
+    client, replica = Client(world, world.leader_id), world.leader.replica
+    client.tell(encode(FrameType.READ, 1, "lease", 0, 0, [GET]))
+    turn_began = world.now
+    replica.clients.backlog.turn(turn_began)
+    assert replica.reads.leased
+    world.now += pause_s
+    replica.turn(turn_began)
+    assert values_read(client) == answers
+
+
+def test_bug_d6_a_newcomer_that_never_catches_up_gets_no_vote() -> None:
+    world, follower, _ = follower_with_clients(0)
+    world.open()
+    world.join().kill()
+    world.run(2.0)
+    world[follower].kill()
+    world.put("two of three are a majority, two of four are not", 1)
+
+
+def test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names() -> None:
+    """A watch reads its state with `at_least`: the revision from which on it gets events."""
+    world, follower, (watcher,) = follower_with_clients(1)
+    world.open()
+    isolate(world, follower)
+    world.do(ADD)
+    revision = world.leader.replica.multiplexer.index
+    watcher.tell(encode(FrameType.READ, 1, "sequential", revision, 0, [GET]))
+    world.run(0.3)
+    assert values_read(watcher) == []
+    heal(world)
+    world.until(lambda: values_read(watcher))
+    assert values_read(watcher) == [1]
+
+
+def test_bug_j8_a_changed_value_shows_in_the_digest_but_servers_do_not_compare() -> None:
+    """Tests and the simulator rely on the digest. That servers go on is a documented limit."""
+    world, follower, _ = follower_with_clients(0)
+    world.open()
+    world.do([["sum", "scratch", 1, {}], "add", [1]])
+    world.settle()
+    damaged = world[follower].replica.multiplexer
+    resource: Any = damaged.directory.named("sum")
+    resource.machine.total += 1
+    world.run(10.0)
+    assert damaged.index == world.leader.replica.multiplexer.index
+    assert damaged.digest() != world.leader.replica.multiplexer.digest()
+
+
+def test_bug_k5_a_follower_does_not_pass_on_what_was_forwarded_to_it() -> None:
+    world, sender, (client,) = follower_with_clients(1)
+    (mistaken_for_leader,) = world.members.keys() - {sender, world.leader_id}
+    _, _, commands = client.commands(ADD)
+    target = world[mistaken_for_leader].replica.node_id
+    world[sender].send(target, encode_forward([Group(Kind.COMMANDS, 1, commands)]))
+    hops = []
+
+    def note_hops(one: Wired) -> list[Wired]:
+        if one.frame_type == FORWARD:
+            hops.append((one.sender, one.target))
+        return [one]
+
+    world.pass_on = note_hops
+    world.run(2.0)
+    assert hops == [(sender, target)]
