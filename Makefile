@@ -61,6 +61,10 @@ fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEE
 	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(WITH),--with $(WITH))
 
+.PHONY: bugs
+bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
+	$(BIN)/python -m tests.planted $(if $(SECONDS),--seconds $(SECONDS))
+
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet
 	@echo "Open site/index.html. (While you write: $(BIN)/mkdocs serve)"

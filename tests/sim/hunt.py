@@ -17,14 +17,11 @@ from pathlib import Path
 
 import attrs
 
-from tests.sim import planted_across, planted_compaction, planted_members, scripts
+from tests.planted import planted
+from tests.sim import scripts
 from tests.sim.options import Options
-from tests.sim.planted import PLANTED, planted
 from tests.sim.simulation import Failure, Script, simulate
 
-assert planted_compaction.frozen_one_batch_late.__name__ in PLANTED
-assert planted_across.circles_not_seen.__name__ in PLANTED
-assert planted_members.learners_count.__name__ in PLANTED
 STORED = Path(__file__).with_name("seeds.json")
 KEPT = 3
 """So many seeds are stored for each bug."""

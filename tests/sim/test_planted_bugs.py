@@ -16,7 +16,6 @@ from tests.sim.hunt import (
     run_of,
     stored,
 )
-from tests.sim.planted import PLANTED
 from tests.sim.simulation import clean
 
 SEEDS = stored()
@@ -35,5 +34,5 @@ def test_a_planted_bug_is_caught(bug: str) -> None:
     clean(*run_of(bug, caught))
 
 
-def test_every_planted_bug_is_tried() -> None:
-    assert set(PLANTED) <= set(BUGS)
+def test_every_stored_seed_is_tried() -> None:
+    assert SEEDS.keys() == set(BUGS)

@@ -61,7 +61,7 @@ def test_bug_b2_a_new_leader_without_writes_commits_and_reads() -> None:
     leader = network.run_until_led()
     network.read(leader, 1)
     network.run(0.1)
-    assert (network.nodes[leader].reads[1] or 0) >= 2
+    assert (network.nodes[leader].reads.get(1) or 0) >= 2
 
 
 def test_bug_b3_a_heartbeat_commits_only_what_it_verified() -> None:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
 import attrs
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -345,13 +346,14 @@ class CompactionMachine(RuleBasedStateMachine):
         assert index == self.store.start.index or self.store.boundary_from(index) == index
 
 
-def play(seed: int, count: int = 30) -> None:
+@pytest.mark.parametrize("seed", range(20))
+def test_random_lifetimes(seed: int) -> None:
     """Do what the rules do, drawn from a seed alone: many times faster, for planted twins."""
     rng = Random(seed)
     machine = CompactionMachine()
     machine.begin(rng.choice((4096, 16384)), rng.choice((0.05, 0.4, 0.95)), rng.choice((12, 400)))
     try:
-        for _ in range(count):
+        for _ in range(30):
             rng.choice(CHANCES)(machine, rng)
             machine.the_log_is_the_list_behind_its_start()
             machine.archives_stay_as_they_were()

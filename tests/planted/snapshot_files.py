@@ -1,12 +1,8 @@
-"""Planted twins: the compaction with one bug switched on. A test that passes with it proves little.
-
-Each twin is a context manager that breaks one rule, in place, for as long as it is entered.
-"""
+"""Planted bugs of the files of a snapshot."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from unittest import mock
 
@@ -14,7 +10,12 @@ import attrs
 
 from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey
 from folkmoot.core.snapshot_files import ArchiveFile, SnapshotFileEntry
-from folkmoot.core.storage import incoming_snapshot, log_store, snapshot_output
+from folkmoot.core.storage import (
+    incoming_snapshot,
+    log_store,
+    segmented_log,
+    snapshot_output,
+)
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.incoming_snapshot import Incoming
 from folkmoot.core.storage.segment import Segment
@@ -23,19 +24,7 @@ from folkmoot.core.storage.snapshot_blocks import ItemsBlock, Record
 from folkmoot.core.storage.snapshot_file import SnapshotFileWriter
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import ItemsFile
-
-Twin = Callable[[], contextlib.AbstractContextManager[Any]]
-TWINS: dict[str, Twin] = {}
-
-
-def replaces(target: Any, name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Make a twin, named like the decorated function, that puts it in place of `target.name`."""
-
-    def register(broken: Callable[..., Any]) -> Callable[..., Any]:
-        TWINS[broken.__name__] = lambda: mock.patch.object(target, name, broken)
-        return broken
-
-    return register
+from tests.planted.registry import plants
 
 
 def _without(self: Compaction, **fields: Any) -> None:
@@ -48,7 +37,7 @@ def _without(self: Compaction, **fields: Any) -> None:
 _mark = Compaction._mark
 
 
-@replaces(log_store, "merged")
+@plants(log_store, "merged", test="test_random_lifetimes")
 def judged_by_what_was_superseded_later(frozen: Sequence[Frozen]) -> Frozen:
     """An item is dead at S although what superseded it came after S."""
     first, later = frozen[0], merged(frozen).ledger
@@ -58,13 +47,13 @@ def judged_by_what_was_superseded_later(frozen: Sequence[Frozen]) -> Frozen:
     return attrs.evolve(first, ledger=ledger)
 
 
-@replaces(Compaction, "_mark")
+@plants(Compaction, "_mark", test="test_random_lifetimes")
 def parts_never_die(self: Compaction) -> Iterator[None]:
     _without(self, superseded_parts=[])
     yield from _mark(self)
 
 
-@replaces(Compaction, "_mark")
+@plants(Compaction, "_mark", test="test_random_lifetimes")
 def off_by_one_at_the_last_index(self: Compaction) -> Iterator[None]:
     self.after -= 1
     yield from _mark(self)
@@ -74,7 +63,7 @@ def off_by_one_at_the_last_index(self: Compaction) -> Iterator[None]:
 _retained = Compaction._retained
 
 
-@replaces(Compaction, "_retained")
+@plants(Compaction, "_retained", test="test_random_lifetimes")
 def first_entry_behind_the_last_index_left_out(
     self: Compaction, segment: Segment
 ) -> Iterator[list[int]]:
@@ -83,7 +72,7 @@ def first_entry_behind_the_last_index_left_out(
     self.after -= 1
 
 
-@replaces(Compaction, "_mark_deleted")
+@plants(Compaction, "_mark_deleted", test="test_random_lifetimes")
 def deleted_resources_keep_their_items(self: Compaction) -> Iterator[None]:
     self._deleted = frozenset()
     yield
@@ -92,13 +81,13 @@ def deleted_resources_keep_their_items(self: Compaction) -> Iterator[None]:
 _steps = Compaction.steps
 
 
-@replaces(Compaction, "steps")
+@plants(Compaction, "steps", test="test_random_lifetimes")
 def names_of_resources_forgotten(self: Compaction) -> Iterator[int]:
     _without(self, named=dict.fromkeys(self._frozen.ledger.named, 0))
     yield from _steps(self)
 
 
-@replaces(Compaction, "_refresh_parts")
+@plants(Compaction, "_refresh_parts", test="test_random_lifetimes")
 def parts_of_a_rewritten_file_come_back(
     self: Compaction, one: ItemsFile, block: ItemsBlock, position: int
 ) -> None:
@@ -107,7 +96,7 @@ def parts_of_a_rewritten_file_come_back(
             del block.parts[at]
 
 
-@replaces(ItemsFile, "liveness")
+@plants(ItemsFile, "liveness", test="test_random_lifetimes")
 def liveness_of_kept_files_lost(self: ItemsFile) -> bytes:
     return _liveness(attrs.evolve(self, alive=bytearray(b"\1" * len(self.alive))))
 
@@ -115,17 +104,17 @@ def liveness_of_kept_files_lost(self: ItemsFile) -> bytes:
 _liveness = ItemsFile.liveness
 
 
-@replaces(ItemsFile, "_live_bytes_of")
+@plants(ItemsFile, "_live_bytes_of", test="test_an_entry_of_which_little_lives_is_written_anew")
 def dead_items_of_living_entries_not_counted(self: ItemsFile, position: int) -> int:
     return self.sizes[position]
 
 
-@replaces(log_store, "merged")
+@plants(log_store, "merged", test="test_random_lifetimes")
 def records_of_a_frozen_state_forgotten(frozen: Sequence[Frozen]) -> Frozen:
     return attrs.evolve(frozen[-1], ledger=merged(frozen).ledger)
 
 
-@replaces(log_store, "merged")
+@plants(log_store, "merged", test="test_random_lifetimes")
 def ledger_of_a_frozen_state_forgotten(frozen: Sequence[Frozen]) -> Frozen:
     ledger = frozen[-1].ledger if len(frozen) == 1 else Ledger()
     return attrs.evolve(merged(frozen), ledger=ledger)
@@ -134,7 +123,7 @@ def ledger_of_a_frozen_state_forgotten(frozen: Sequence[Frozen]) -> Frozen:
 _all_records = snapshot_output._all_records
 
 
-@replaces(snapshot_output, "_all_records")
+@plants(snapshot_output, "_all_records", test="test_random_lifetimes")
 def removed_records_carried_over(
     old: Iterator[list[Record]],
     changes: Mapping[RecordKey, bytes | None],
@@ -147,7 +136,7 @@ def removed_records_carried_over(
 # -- files -------------------------------------------------------------------------------------
 
 
-@replaces(SegmentedLog, "trim")
+@plants(SegmentedLog, "trim", test="test_random_lifetimes")
 def trimmed_beyond_the_snapshot(self: SegmentedLog, index: int) -> list[Segment]:
     dropped = [one for one in self.segments[:-1] if one.first_index <= index + 1]
     if dropped:
@@ -158,7 +147,9 @@ def trimmed_beyond_the_snapshot(self: SegmentedLog, index: int) -> list[Segment]
     return dropped
 
 
-@replaces(SnapshotStore, "pin")
+@plants(
+    SnapshotStore, "pin", test="test_bug_e14_files_that_are_read_stay_until_the_last_reader_is_done"
+)
 def files_that_are_read_are_removed(
     self: SnapshotStore, entries: Sequence[SnapshotFileEntry]
 ) -> None:
@@ -167,7 +158,11 @@ def files_that_are_read_are_removed(
             self._pins.setdefault(f"never/{one.file_id}", 1)
 
 
-@replaces(SnapshotStore, "unpin")
+@plants(
+    SnapshotStore,
+    "unpin",
+    test="test_bug_e14_files_that_are_read_stay_until_the_last_reader_is_done",
+)
 def files_that_were_read_stay(self: SnapshotStore, entries: Sequence[SnapshotFileEntry]) -> None:
     pass
 
@@ -175,7 +170,11 @@ def files_that_were_read_stay(self: SnapshotStore, entries: Sequence[SnapshotFil
 _close = SnapshotFileWriter.close
 
 
-@replaces(SnapshotFileWriter, "close")
+@plants(
+    SnapshotFileWriter,
+    "close",
+    test="test_bug_e1_state_and_index_change_together_and_only_when_both_are_durable",
+)
 def installed_before_its_files_are_durable(
     self: SnapshotFileWriter, last_index: int
 ) -> SnapshotFileEntry:
@@ -183,10 +182,23 @@ def installed_before_its_files_are_durable(
         return _close(self, last_index)
 
 
-@replaces(Compaction, "steps")
+@plants(
+    Compaction,
+    "steps",
+    test="test_bug_e1_state_and_index_change_together_and_only_when_both_are_durable",
+)
 def installed_before_its_names_are_durable(self: Compaction) -> Iterator[int]:
     with mock.patch.object(self._files, "sync_dir"):
         yield from _steps(self)
+
+
+@plants(
+    Compaction,
+    "give_up",
+    test="test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_is_right",
+)
+def interrupted_compaction_leaves_its_files(self: Compaction) -> None:
+    return None
 
 
 # -- transfers ---------------------------------------------------------------------------------
@@ -194,12 +206,36 @@ def installed_before_its_names_are_durable(self: Compaction) -> Iterator[int]:
 _complete = Incoming._complete
 
 
-@replaces(Incoming, "_complete")
+@plants(Incoming, "_complete", test="test_the_end_at_every_operation_of_a_transfer")
 def called_whole_before_it_is_durable(self: Incoming, one: ArchiveFile) -> None:
     with mock.patch.object(self._files, "sync"):
         _complete(self, one)
 
 
-@replaces(Incoming, "_verified")
+@plants(Incoming, "_verified", test="test_what_a_failed_sync_left_in_memory_is_written_again")
 def what_is_here_believed_unread(self: Incoming, one: ArchiveFile) -> int:
     return min(self._files.size(incoming_snapshot._part(one)), one.entry.end)
+
+
+_write = Incoming.write
+
+
+@plants(Incoming, "write", test="test_bug_e6_files_of_whole_chunks_and_a_byte_more_or_less")
+def chunks_appended_whatever_their_offset(
+    self: Incoming, number: int, offset: int, data: bytes
+) -> bool:
+    return _write(self, number, self.have[number], data)
+
+
+_restart = SegmentedLog.restart
+
+
+@plants(
+    SegmentedLog, "restart", test="test_bug_e4_an_install_drops_a_conflicting_log_in_the_same_step"
+)
+def old_log_listed_on_disk_after_an_install(self: SegmentedLog, manifest: Any) -> None:
+    with (
+        mock.patch.object(segmented_log, "replace_manifest"),
+        mock.patch.object(SegmentedLog, "_remove"),
+    ):
+        _restart(self, manifest)

@@ -1,7 +1,4 @@
-"""Planted bugs of compaction, beside the storage's and consensus's own (`twins_compaction.py`).
-
-Importing this module adds them to `planted.PLANTED`.
-"""
+"""Planted bugs of freezing, restoring and sending a state."""
 
 from __future__ import annotations
 
@@ -10,6 +7,7 @@ from array import array
 from typing import Any
 from unittest import mock
 
+from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica.upkeep import Upkeep
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.install import InstallState, SnapshotInstall
@@ -23,12 +21,15 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import ItemContext, encode_core
 from folkmoot.core.state.sessions import Session
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
-from folkmoot.core.storage import compaction_plan, incoming_snapshot
+from folkmoot.core.storage import (
+    compaction_plan,
+    incoming_snapshot,
+)
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
+from tests.planted.registry import Hidden, plants
 from tests.sim.disk import SimDisk
-from tests.sim.planted import PLANTED, plants
 
 # -- freezing ----------------------------------------------------------------------------------
 
@@ -71,7 +72,9 @@ def ledger_kept_over_a_freeze(self: Changes, index: int) -> None:
 _touch_session = Changes.touch_session
 
 
-@plants(Changes, "touch_session")
+@plants(
+    Changes, "touch_session", test="test_bug_e15_servers_that_compact_at_other_indexes_stay_equal"
+)
 def changes_of_sessions_not_noted(self: Changes, session: Session) -> None:
     """Only new sessions are in the next snapshot."""
     if session.id % 3:
@@ -83,20 +86,37 @@ def changes_of_sessions_not_noted(self: Changes, session: Session) -> None:
 _restore_session = vars(Session)["restore"].__func__
 
 
-def _without_answers(cls: type[Session], data: list[Any], resources: Any, shared: Any) -> Session:
+@plants(
+    Session,
+    "restore",
+    test="test_bug_e11_a_command_whose_entry_was_cleaned_is_answered_when_it_comes_again",
+)
+def answers_not_restored(
+    cls: type[Session], data: list[Any], resources: Any, shared: Any
+) -> Session:
+    """A session forgets over a restore what it had answered."""
     *fields, _, events, opened, choices, blocked, heir, taken = data
     without: list[Any] = [*fields, [], events, opened, choices, blocked, heir, taken]
     session: Session = _restore_session(cls, without, resources, shared)
     return session
 
 
-PLANTED["answers_not_restored"] = [(Session, "restore", classmethod(_without_answers))]
-"""A session forgets over a restore what it had answered (G2, G10)."""
+@plants(
+    Session,
+    "restore",
+    test="test_bug_g9_another_server_knows_what_comes_next_and_what_was_answered",
+)
+def sequence_not_restored(cls: type[Session], *arguments: Any) -> Session:
+    session = answers_not_restored(cls, *arguments)
+    session.sequence = session.low_water = 0
+    return session
 
 
-@plants(PendingEvents, "restore")
+@plants(
+    PendingEvents, "restore", test="test_bug_e12_events_of_cleaned_entries_wait_for_their_client"
+)
 def events_not_restored(self: PendingEvents, data: Any, shared: Any) -> None:
-    """A session forgets over a restore what it had not received yet (H4)."""
+    """A session forgets over a restore what it had not received yet."""
 
 
 @plants(ItemContext, "set_deadline")
@@ -126,7 +146,7 @@ def trimmed_whether_compacted_or_not(
 _trim = SegmentedLog.trim
 
 
-@plants(SegmentedLog, "trim", "trimmed_whether_compacted_or_not")
+@plants(SegmentedLog, "trim", part_of="trimmed_whether_compacted_or_not")
 def _trim_unchecked(self: SegmentedLog, index: int) -> Any:
     return _trim(self, min(index, self.manifest.compaction.index))
 
@@ -136,6 +156,31 @@ def log_never_given_up(self: CompactionPolicy, now: float) -> float:
     """It grows without end."""
     self._trim_at = math.inf
     return math.inf
+
+
+_trim_target = LogStore.trim_target
+
+
+@plants(
+    LogStore,
+    "trim_target",
+    test="test_bug_e7_as_much_log_stays_as_is_asked_for_and_no_more",
+    hidden=Hidden.ONLY_SLOWER,
+)
+def no_log_kept_for_slow_followers(
+    self: LogStore, keep_bytes: int, keep_bytes_max: int, needed: int | None
+) -> int | None:
+    return _trim_target(self, keep_bytes, keep_bytes_max, None)
+
+
+@plants(
+    LeaderState,
+    "reachable_match",
+    test="test_bug_e10_a_member_that_is_away_for_a_day_does_not_hold_the_log",
+    hidden=Hidden.ONLY_SLOWER,
+)
+def log_kept_for_a_dead_member(self: LeaderState, now: float) -> int | None:
+    return min((one.match_index for one in self._replication.progress.values()), default=None)
 
 
 @plants(compaction_plan, "_pays")

@@ -8,7 +8,7 @@ from folkmoot.core.errors import CommandError, NotDone
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
 from folkmoot.core.state.together import Together
-from tests.sim.planted import plants
+from tests.planted.registry import plants
 
 circle, attempt = BlockedTasks.circle, Together._try
 

@@ -1,7 +1,4 @@
-"""Planted twins of the rules about logs that start late and snapshots that replace them.
-
-They join the others in `twins.TWINS` when this module is imported.
-"""
+"""Planted bugs of consensus over logs that start late, and snapshots that replace them."""
 
 from __future__ import annotations
 
@@ -19,17 +16,17 @@ from folkmoot.core.raft.queries import RaftQueries
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
 from folkmoot.core.types import NodeId
-from tests.core.raft.twins import replaces
+from tests.planted.registry import Hidden, plants
 
 # -- compaction --------------------------------------------------------------------------------
 
 
-@replaces(State, "compact")
+@plants(State, "compact", test="test_bug_e5_what_is_not_applied_is_never_compacted")
 def compacted_beyond_what_is_applied(self: State, index: int) -> None:
     self.log.compact_to(index)
 
 
-@replaces(State, "compact")
+@plants(State, "compact", test="test_bug_d4_a_configuration_that_leaves_the_log_stays_in_force")
 def configuration_lost_with_the_start_of_the_log(self: State, index: int) -> None:
     assert index <= self.applied_index
     self.log.compact_to(index)
@@ -38,12 +35,12 @@ def configuration_lost_with_the_start_of_the_log(self: State, index: int) -> Non
 _state_init = State.__init__
 
 
-@replaces(State, "__init__")
+@plants(State, "__init__", test="test_5_1_a_restarted_server_knows_that_its_snapshot_is_committed")
 def snapshot_not_known_to_be_committed(self: State, **options: Any) -> None:
     _state_init(self, **{**options, "committed_index": 0})
 
 
-@replaces(Follower, "judge")
+@plants(Follower, "judge", test="test_bug_b6_an_append_from_before_the_install_is_no_conflict")
 def append_from_before_the_log_taken_for_a_conflict(self: Follower, message: Append) -> int:
     return REFUSED if message.prev_index < self._state.log.start_index else _judge(self, message)
 
@@ -53,7 +50,7 @@ _judge = Follower.judge
 # -- followers of a leader whose log starts late -----------------------------------------------
 
 
-@replaces(Replication, "log_compacted")
+@plants(Replication, "log_compacted", test="test_a_log_read_under_way_for_what_is_gone_is_ignored")
 def followers_left_where_the_log_is_gone(self: Replication) -> None:
     return None
 
@@ -65,7 +62,7 @@ _recognize, _learn_match, _back_up = (
 )
 
 
-@replaces(Replication, "recognize")
+@plants(Replication, "recognize", test="test_a_late_answer_below_the_start_is_no_offence")
 def late_answers_below_the_start_refused(
     self: Replication, sender: NodeId, reply: AppendReply
 ) -> FollowerProgress | None:
@@ -75,7 +72,7 @@ def late_answers_below_the_start_refused(
     return progress
 
 
-@replaces(Replication, "learn_match")
+@plants(Replication, "learn_match", test="test_a_silent_pipeline_is_probed_where_the_log_starts")
 def late_success_below_the_start_believed(
     self: Replication, progress: FollowerProgress, reply: AppendReply
 ) -> bool:
@@ -84,7 +81,7 @@ def late_success_below_the_start_believed(
     return _learn_match(self, progress, reply)
 
 
-@replaces(Replication, "_back_up")
+@plants(Replication, "_back_up", test="test_a_late_refusal_below_the_start_asks_for_no_snapshot")
 def late_refusal_believed_below_the_match(
     self: Replication, progress: FollowerProgress, reply: AppendReply
 ) -> None:
@@ -93,14 +90,23 @@ def late_refusal_believed_below_the_match(
     progress.match_index = match
 
 
-@replaces(Replication, "_asks_at")
+@plants(
+    Replication,
+    "_asks_at",
+    test="test_5_1_an_installed_follower_is_pipelined_to_at_its_next_answer",
+    hidden=Hidden.ONLY_SLOWER,
+)
 def snapshot_asked_for_at_the_end_of_the_log(self: Replication, progress: FollowerProgress) -> int:
     if progress.state is ProgressState.SNAPSHOT:
         return self._state.log.last_index
     return progress.next_index - 1
 
 
-@replaces(Replication, "flush")
+@plants(
+    Replication,
+    "flush",
+    test="test_bug_b11_a_follower_in_snapshot_on_which_clients_wait_is_not_flooded",
+)
 def commits_told_to_who_cannot_verify_them(self: Replication) -> None:
     for progress in self.progress.values():
         if progress.next_index <= self._state.log.last_index:
@@ -113,14 +119,22 @@ def commits_told_to_who_cannot_verify_them(self: Replication) -> None:
 # -- installs ----------------------------------------------------------------------------------
 
 
-@replaces(RaftQueries, "may_install")
+@plants(
+    RaftQueries,
+    "may_install",
+    test="test_bug_e3_an_install_at_or_below_the_commit_index_is_refused",
+)
 def install_at_or_below_the_commit_index(self: RaftQueries, index: int, term: int) -> bool:
     state, log = self.state, self.state.log
     holds_it = log.start_index <= index <= log.last_index and log.term_at(index) == term
     return state.leader not in (None, state.node_id) and not holds_it
 
 
-@replaces(RaftQueries, "may_install")
+@plants(
+    RaftQueries,
+    "may_install",
+    test="test_figure_5_3_a_log_that_holds_the_last_entry_of_the_snapshot_is_retained",
+)
 def install_over_a_log_that_holds_it(self: RaftQueries, index: int, term: int) -> bool:
     return self.state.leader not in (None, self.state.node_id) and index > self.commit_index
 
@@ -128,7 +142,12 @@ def install_over_a_log_that_holds_it(self: RaftQueries, index: int, term: int) -
 _install = Raft.install
 
 
-@replaces(Raft, "install")
+@plants(
+    Raft,
+    "install",
+    test="test_bug_a15_an_install_begins_no_candidacy_and_touches_no_vote",
+    hidden=Hidden.ONLY_SLOWER,
+)
 def candidacy_begun_by_an_install(self: Raft, *arguments: Any) -> None:
     _install(self, *arguments)
     self._become_pre_candidate()
@@ -137,7 +156,9 @@ def candidacy_begun_by_an_install(self: Raft, *arguments: Any) -> None:
 _state_install = State.install
 
 
-@replaces(State, "install")
+@plants(
+    State, "install", test="test_bug_d4_a_discarded_configuration_is_not_in_force_after_an_install"
+)
 def configuration_of_a_snapshot_ignored(
     self: State, point: LogPoint, configuration: Configuration
 ) -> None:
@@ -147,7 +168,11 @@ def configuration_of_a_snapshot_ignored(
 _reset = LogView.reset
 
 
-@replaces(LogView, "reset")
+@plants(
+    LogView,
+    "reset",
+    test="test_bug_e3_what_conflicts_with_an_installed_snapshot_does_not_survive_it",
+)
 def install_keeps_a_conflicting_tail(self: LogView, index: int, term: int, log_time: int) -> None:
     if index < getattr(self, "last_index", 0):
         self.compact_to(index)
@@ -159,27 +184,27 @@ def install_keeps_a_conflicting_tail(self: LogView, index: int, term: int, log_t
 _write_install = Effects.write_install
 
 
-@replaces(Effects, "write_install")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_claims_nothing_before_it_is_durable")
 def install_durable_at_once(self: Effects, point: LogPoint) -> None:
     _write_install(self, point)
     self.durable_index = point.index
 
 
-@replaces(Effects, "write_install")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_claims_nothing_before_it_is_durable")
 def durable_mark_kept_over_an_install(self: Effects, point: LogPoint) -> None:
     before = self.durable_index
     _write_install(self, point)
     self.durable_index = before
 
 
-@replaces(Effects, "write_install")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_takes_back_what_waits_to_be_claimed")
 def claims_kept_over_an_install(self: Effects, point: LogPoint) -> None:
     held = self._held
     _write_install(self, point)
     self._held = held
 
 
-@replaces(Effects, "write_install")
+@plants(Effects, "write_install", test="test_bug_b7_an_install_takes_back_what_waits_to_be_claimed")
 def pending_writes_settle_what_an_install_discards(self: Effects, point: LogPoint) -> None:
     marks = [tuple(mark) for mark in self._unstored]
     _write_install(self, point)

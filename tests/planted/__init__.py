@@ -1,0 +1,20 @@
+"""Planted bugs, or twins: the product with one rule broken, to show that tests can fail.
+
+`registry.py` is the mechanism, and the modules imported here hold the twins. The page for readers
+is docs/internals/known-bugs.md.
+"""
+
+from tests.planted import (  # noqa: F401 - importing them registers their twins
+    across,
+    compaction,
+    consensus,
+    disk,
+    installs,
+    members,
+    serving,
+    sessions,
+    snapshot_files,
+)
+from tests.planted.registry import TWINS, planted
+
+__all__ = ["TWINS", "planted"]

@@ -1,0 +1,96 @@
+"""`make bugs`: measure which share of the twins the simulator finds, and update the page.
+
+Every stored seed is replayed, so only what shows today counts. Then the search for the other
+twins goes on where it last stopped, until the time is up.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import time
+
+from tests.planted import TWINS, page, sightings
+from tests.planted.named_tests import bug_of, files_by_test
+from tests.planted.registry import Hidden
+from tests.planted.sightings import Search
+from tests.sim import hunt
+
+SEEDS = 3000
+GOAL = 0.8
+
+
+def shows(name: str, seed: int) -> bool:
+    symptom = sightings.symptom(name, seed)
+    if symptom:
+        print(f"{name}, seed {seed}: {symptom[:120]}", file=sys.stderr, flush=True)
+    return bool(symptom)
+
+
+def replay(name: str, search: Search) -> Search:
+    """Confirm a stored seed. A search that begins anew first tries those of `make test`."""
+    if search.seed and not search.is_found:
+        return search
+    own = [search.seed] if search.is_found else []
+    for seed in dict.fromkeys([*own, *hunt.stored().get(name, [])]):
+        if seed < SEEDS and shows(name, seed):
+            return Search(seed, is_found=True)
+    return Search()
+
+
+def search_further(searches: dict[str, Search], seconds: float) -> None:
+    """Try one more seed at a time, for the twin that has had the fewest."""
+    ends_at = time.process_time() + seconds
+    while time.process_time() < ends_at:
+        missing = [(one.seed, name) for name, one in searches.items() if not one.is_found]
+        seed, name = min(missing, default=(SEEDS, ""))
+        if seed >= SEEDS:
+            return
+        searches[name] = Search(seed, is_found=True) if shows(name, seed) else Search(seed + 1)
+        sightings.store(searches)
+
+
+def share(searches: list[Search]) -> str:
+    found = sum(one.is_found for one in searches)
+    return f"{found} of {len(searches)} ({found / len(searches):.1%})"
+
+
+def summary(searches: dict[str, Search]) -> str:
+    of_known_bugs = [one for name, one in searches.items() if bug_of(TWINS[name].test)]
+    tried = [one.seed for one in searches.values() if not one.is_found]
+    hidden = [twin.hidden for twin in TWINS.values()]
+    rows = {
+        "known bugs with a named test": len(set(map(bug_of, files_by_test())) - {""}),
+        "known bugs with a twin": len({bug_of(twin.test) for twin in TWINS.values()} - {""}),
+        "twins in all": len(TWINS),
+        **{f"hidden from random runs: {reason}": hidden.count(reason) for reason in Hidden},
+        f"others found by a random run (goal {GOAL:.0%})": share(list(searches.values())),
+        "the same, twins of known bugs only": share(of_known_bugs),
+        f"seeds tried for each twin not found (of {SEEDS:,})": min(tried, default="-"),
+    }
+    lines = [f"| {what} | {value} |" for what, value in rows.items()]
+    return "\n".join(["| planted bugs | measured |", "|---|---|", *lines])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.planted", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=300, help="processor time for the search")
+    parser.add_argument("--show", metavar="TWIN", help="only replay the stored seed of this twin")
+    arguments = parser.parse_args()
+    searches = sightings.load()
+    if arguments.show:
+        if arguments.show not in searches:
+            parser.error(f"{arguments.show} is not in {sightings.STORED.name}: choose a twin there")
+        return 0 if shows(arguments.show, searches[arguments.show].seed) else 1
+    searches = {name: replay(name, search) for name, search in searches.items()}
+    sightings.store(searches)
+    try:
+        search_further(searches, arguments.seconds)
+    finally:
+        page.PAGE.write_text(page.rendered(), encoding="utf-8")
+    print(summary(searches))
+    return 0 if sum(one.is_found for one in searches.values()) >= GOAL * len(searches) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
