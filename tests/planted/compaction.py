@@ -51,7 +51,7 @@ def frozen_one_batch_late(self: CompactionPolicy) -> None:
         vars(self)["late"] = (state.index, state.time)
 
 
-@plants(Freeze, "keep")
+@plants(Freeze, "keep", test="test_bug_e2_what_an_entry_changes_is_frozen_as_it_was_before")
 def frozen_as_it_is_by_then(self: Freeze, key: RecordKey) -> bool:
     """What changes while it is pending is serialised as it has become."""
     return False

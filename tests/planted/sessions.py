@@ -88,7 +88,11 @@ def silence_counts_through_elections(self: Multiplexer, group: Group, index: int
     """A new leader expires whoever could not reach the old one (G6)."""
 
 
-@plants(SignsOfLife, "kept")
+@plants(
+    SignsOfLife,
+    "kept",
+    test="test_bug_i3_the_local_deadline_counts_from_sending_not_from_the_acknowledgement",
+)
 def local_deadline_from_receipt(self: SignsOfLife, number: int) -> None:
     """The client counts its session's life from when a sign was acknowledged, not sent (I3)."""
     while self._keep_alives and self._keep_alives[0][0] <= number:

@@ -89,7 +89,7 @@ def test_many_bytes_of_answers_are_acknowledged_early_too() -> None:
 # the local deadline
 
 
-def test_the_local_deadline_counts_from_sending_not_from_the_acknowledgement() -> None:
+def test_bug_i3_the_local_deadline_counts_from_sending_not_from_the_acknowledgement() -> None:
     client = Driver().ready()
     opened_at = client.now
     assert client.core.local_deadline == pytest.approx(opened_at + 2.7)

@@ -237,7 +237,7 @@ def test_what_an_entry_changes_is_frozen_next_time(action: Action) -> None:
 
 
 @pytest.mark.parametrize("action", ACTIONS.values(), ids=list(ACTIONS))
-def test_what_an_entry_changes_is_frozen_as_it_was_before(action: Action) -> None:
+def test_bug_e2_what_an_entry_changes_is_frozen_as_it_was_before(action: Action) -> None:
     log, a, b, scratch = two_clients()
     before = expected_records(log.mux)
     frozen = log.mux.freeze()

@@ -337,6 +337,7 @@ def test_a_transfer_comes_to_its_end(receiver: str) -> None:
 
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("receiver", RECEIVERS)
+@small_steps()  # tests/planted calls it without fixtures
 def test_the_end_at_every_operation_of_a_transfer(receiver: str, end: str) -> None:
     at = 0
     while True:
