@@ -20,11 +20,12 @@ SEEDS = 3000
 GOAL = 0.8
 
 
-def shows(name: str, seed: int) -> bool:
-    symptom = sightings.symptom(name, seed)
-    if symptom:
+def found_by(seed: int, names: list[str]) -> list[str]:
+    found = []
+    for name, symptom in sightings.shown_by(seed, names):
         print(f"{name}, seed {seed}: {symptom[:120]}", file=sys.stderr, flush=True)
-    return bool(symptom)
+        found.append(name)
+    return found
 
 
 def replay(name: str, search: Search) -> Search:
@@ -33,20 +34,22 @@ def replay(name: str, search: Search) -> Search:
         return search
     own = [search.seed] if search.is_found else []
     for seed in dict.fromkeys([*own, *hunt.stored().get(name, [])]):
-        if seed < SEEDS and shows(name, seed):
+        if seed < SEEDS and found_by(seed, [name]):
             return Search(seed, is_found=True)
     return Search()
 
 
 def search_further(searches: dict[str, Search], seconds: float) -> None:
-    """Try one more seed at a time, for the twin that has had the fewest."""
+    """Try seed after seed, beginning with the twins whose search is least advanced."""
     ends_at = time.process_time() + seconds
     while time.process_time() < ends_at:
-        missing = [(one.seed, name) for name, one in searches.items() if not one.is_found]
-        seed, name = min(missing, default=(SEEDS, ""))
+        seed = min((one.seed for one in searches.values() if not one.is_found), default=SEEDS)
         if seed >= SEEDS:
             return
-        searches[name] = Search(seed, is_found=True) if shows(name, seed) else Search(seed + 1)
+        due = [name for name, one in searches.items() if one == Search(seed)]
+        found = found_by(seed, sightings.plantable_together(seed, due))
+        for name in due:
+            searches[name] = Search(seed, is_found=True) if name in found else Search(seed + 1)
         sightings.store(searches)
 
 
@@ -66,7 +69,7 @@ def summary(searches: dict[str, Search]) -> str:
         **{f"hidden from random runs: {reason}": hidden.count(reason) for reason in Hidden},
         f"others found by a random run (goal {GOAL:.0%})": share(list(searches.values())),
         "the same, twins of known bugs only": share(of_known_bugs),
-        f"seeds tried for each twin not found (of {SEEDS:,})": min(tried, default="-"),
+        f"seeds searched for the rest (of {SEEDS:,})": min(tried, default="-"),
     }
     lines = [f"| {what} | {value} |" for what, value in rows.items()]
     return "\n".join(["| planted bugs | measured |", "|---|---|", *lines])
@@ -81,7 +84,7 @@ def main() -> int:
     if arguments.show:
         if arguments.show not in searches:
             parser.error(f"{arguments.show} is not in {sightings.STORED.name}: choose a twin there")
-        return 0 if shows(arguments.show, searches[arguments.show].seed) else 1
+        return 0 if found_by(searches[arguments.show].seed, [arguments.show]) else 1
     searches = {name: replay(name, search) for name, search in searches.items()}
     sightings.store(searches)
     try:

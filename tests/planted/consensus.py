@@ -123,13 +123,20 @@ def same_timeout_every_time(self: Elections) -> float:
     return self._state.config.election_timeout_s
 
 
+_advance_commit = LeaderState.advance_commit
+
+
 def _count(leader: LeaderState, own: int, *, any_term: bool) -> None:
     state = leader._state
     match = {peer: p.match_index for peer, p in leader._replication.progress.items()}
     match[state.node_id] = own
     index = committed(match, state.configuration.quorums)
     if index > state.commit_index and (any_term or state.log.term_at(index) == state.term):
-        state.commit_to(index)
+        with (
+            mock.patch("folkmoot.core.raft.leader.committed", return_value=index),
+            mock.patch.object(leader, "initialize_index", 0),
+        ):
+            _advance_commit(leader)
 
 
 @plants(

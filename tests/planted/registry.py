@@ -65,9 +65,10 @@ def plants(
 
 
 @contextlib.contextmanager
-def planted(name: str) -> Iterator[None]:
-    """Run the block with this twin in the place of the product."""
+def planted(*names: str) -> Iterator[None]:
+    """Run the block with these twins in the place of the product."""
     with contextlib.ExitStack() as stack:
-        for patch in TWINS[name].patches:
-            stack.enter_context(mock.patch.object(*patch))
+        for name in names:
+            for patch in TWINS[name].patches:
+                stack.enter_context(mock.patch.object(*patch))
         yield

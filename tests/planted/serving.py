@@ -30,7 +30,10 @@ from tests.sim.watched import WatchedRaft
 # -- locks and elections -----------------------------------------------------------------------
 
 
-@plants(GrantQueue, "drop_session")
+_next = GrantQueue._next
+
+
+@plants(GrantQueue, "drop_session", test="test_bug_i2_no_waiter_is_granted_after_its_session_ended")
 def waiters_outlive_their_session(self: GrantQueue, context: Any, session: int) -> list[Claim]:
     """A waiter is granted after its own session died (I2)."""
     held = self.holder
@@ -38,6 +41,14 @@ def waiters_outlive_their_session(self: GrantQueue, context: Any, session: int) 
         self.remove(context, held)
         return [held]
     return []
+
+
+@plants(GrantQueue, "_next", part_of="waiters_outlive_their_session")
+def _next_dead_or_alive(self: GrantQueue, context: Any) -> Claim | None:
+    first = self._ranks.first()
+    if first is not None and not context.lives(self._queue[first[-1]].session):
+        return self._queue[first[-1]]
+    return _next(self, context)
 
 
 @plants(Tokens, "draw")

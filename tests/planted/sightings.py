@@ -5,7 +5,10 @@ from __future__ import annotations
 import functools
 import json
 import signal
+from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from random import Random
 from typing import NoReturn
 
 import attrs
@@ -40,27 +43,46 @@ def store(searches: dict[str, Search]) -> None:
     STORED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def symptom(name: str, seed: int) -> str:
-    """Return what goes wrong in this run with the twin; an empty string if nothing does.
+def shown_by(seed: int, names: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield those twins that this run shows, each with its symptom.
 
-    Raises Failure if the run fails without the twin as well.
+    Most runs show none, so all are planted at once, and only a group that fails is halved. A twin
+    counts when it fails alone. Raises Failure if the run fails without any twin as well.
     """
+    error = _error_with(seed, names)
+    if error is None:
+        return
+    _check_clean(seed)
+    if len(names) > 1:
+        yield from shown_by(seed, names[: len(names) // 2])
+        yield from shown_by(seed, names[len(names) // 2 :])
+    elif not isinstance(error, TypeError | AttributeError):  # a twin that no longer fits
+        yield names[0], f"{type(error).__name__}: {error}".splitlines()[0]
+
+
+def plantable_together(seed: int, names: list[str]) -> list[str]:
+    """Choose by lot among twins that replace the same function; keep all others."""
+    chosen: list[str] = []
+    taken: set[tuple[object, str]] = set()
+    for name in Random(seed).sample(names, len(names)):
+        places = {patch[:2] for patch in TWINS[name].patches}
+        if taken.isdisjoint(places):
+            chosen.append(name)
+            taken |= places
+    return sorted(chosen, key=names.index)
+
+
+def _error_with(seed: int, names: list[str]) -> BaseException | None:
     signal.signal(signal.SIGVTALRM, _give_up)
     signal.setitimer(signal.ITIMER_VIRTUAL, RUN_CPU_S, 1)
     try:
-        with planted(name):
+        with suppress(_TooLong), planted(*names):
             simulate(Options.draw(seed), tail=1)
-        return ""
-    except _TooLong:
-        return ""
     except Failure as failure:
-        cause = failure.__cause__
+        return failure.__cause__
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-    if isinstance(cause, TypeError | AttributeError):
-        return ""  # more likely a twin that no longer fits than a finding
-    _check_clean(seed)
-    return f"{type(cause).__name__}: {cause}".splitlines()[0]
+    return None
 
 
 @functools.cache

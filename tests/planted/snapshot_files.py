@@ -147,15 +147,14 @@ def trimmed_beyond_the_snapshot(self: SegmentedLog, index: int) -> list[Segment]
     return dropped
 
 
+@plants(SnapshotStore, "unpin", part_of="files_that_are_read_are_removed")
 @plants(
     SnapshotStore, "pin", test="test_bug_e14_files_that_are_read_stay_until_the_last_reader_is_done"
 )
 def files_that_are_read_are_removed(
     self: SnapshotStore, entries: Sequence[SnapshotFileEntry]
 ) -> None:
-    with self._lock:
-        for one in entries:
-            self._pins.setdefault(f"never/{one.file_id}", 1)
+    pass
 
 
 @plants(

@@ -274,7 +274,7 @@ def test_a_session_that_has_ended_is_not_next() -> None:
     assert lock.query(1, "peek") == "client-3"
 
 
-def test_h8_a_dead_sessions_lock_is_free_in_the_very_entry() -> None:
+def test_bug_h8_a_dead_sessions_lock_is_free_in_the_very_entry() -> None:
     """Lock of a dead session never removed (ZOOKEEPER-2355, 3471)."""
     lock = Harness(LockMachine)
     token = lock.command(1, "acquire", 1, None)
