@@ -79,14 +79,16 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.planted", description=__doc__)
     parser.add_argument("--seconds", type=float, default=300, help="processor time for the search")
     parser.add_argument("--show", metavar="TWIN", help="only replay the stored seed of this twin")
+    parser.add_argument("--resume", action="store_true", help="the code is unchanged: skip replays")
     arguments = parser.parse_args()
     searches = sightings.load()
     if arguments.show:
         if arguments.show not in searches:
             parser.error(f"{arguments.show} is not in {sightings.STORED.name}: choose a twin there")
         return 0 if found_by(searches[arguments.show].seed, [arguments.show]) else 1
-    searches = {name: replay(name, search) for name, search in searches.items()}
-    sightings.store(searches)
+    if not arguments.resume:
+        searches = {name: replay(name, search) for name, search in searches.items()}
+        sightings.store(searches)
     try:
         search_further(searches, arguments.seconds)
     finally:
