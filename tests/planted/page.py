@@ -42,4 +42,4 @@ def _in_words(test: str) -> str:
 def _sighting(name: str, searches: dict[str, Search]) -> str:
     if name not in searches:
         return str(TWINS[name].hidden)
-    return f"seed {searches[name].seed}" if searches[name].is_found else "not found"
+    return f"seed {searches[name].seed}" if searches[name].is_found else "not found yet"
