@@ -9,12 +9,12 @@ A class that states invariants has a function here, or a line in HELD_BY. See te
 
 from __future__ import annotations
 
+import gc
 import math
 import traceback
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
-from operator import attrgetter
 from typing import Any, TypeVar
 
 from folkmoot.core.raft import Raft, Role
@@ -189,7 +189,7 @@ def check(root: object) -> int:
     """Check everything that hangs on an object; return how many checks that were."""
     count = 0
     for thing in _reachable(root):
-        for kind in _WAYS[type(thing)].held:
+        for kind in _HELD[type(thing)]:
             count += 1
             try:
                 CHECKS[kind](thing)
@@ -201,78 +201,40 @@ def check(root: object) -> int:
 
 
 def _reachable(root: object) -> Iterator[object]:
-    """Walk over the objects of this package, and containers of them."""
-    waiting, seen = [root], {id(root)}
-    while waiting:
-        thing = waiting.pop()
-        way = _WAYS[type(thing)]
-        if way.is_ours:
-            yield thing
-        inner = way.inner(thing)
-        if _ENDS.issuperset(map(type, inner)):
-            continue  # most long lists are of numbers
-        for one in inner:
-            if type(one) not in _ENDS and id(one) not in seen:
-                seen.add(id(one))
-                waiting.append(one)
+    """Walk over the objects of this package, and containers of them.
+
+    The garbage collector knows what hangs on each, and tells it for a whole level in one call.
+    """
+    level, seen = [root], {id(root)}
+    while level:
+        yield from level
+        found = {id(one): one for one in gc.get_referents(*level) if _IS_WALKED[type(one)]}
+        level = [one for key, one in found.items() if key not in seen]
+        seen.update(found)
 
 
-_PLAIN = (str, bytes, bytearray, int, float, type(None), type)
-_CONTAINERS = (list, tuple, set, frozenset, deque)
+class _ByType(dict[type, T]):
+    """What is found out once for each type: there are millions of objects."""
+
+    def __init__(self, find_out: Callable[[type], T]) -> None:
+        self._find_out = find_out
+
+    def __missing__(self, kind: type) -> T:
+        self[kind] = found = self._find_out(kind)
+        return found
 
 
-class _Way:
-    """How to walk on from things of one type. Found out once: there are millions of them."""
-
-    def __init__(self, kind: type) -> None:
-        self.inner: Callable[[Any], Collection[object]] = lambda thing: ()
-        """What hangs on one."""
-        self.is_ours = False
-        self.held = [one for one in kind.__mro__ if one in CHECKS]
-        """The classes whose invariants it keeps."""
-        if issubclass(kind, _PLAIN) or kind.__module__ == signature.__name__:
-            _ENDS.add(kind)
-        elif issubclass(kind, dict):
-            self.inner = kind.values
-        elif issubclass(kind, _CONTAINERS):
-            self.inner = lambda thing: thing
-        elif kind.__module__.startswith(("folkmoot.", "tests.sim.watched")):
-            self.is_ours, self.inner = True, self._fields
-        else:
-            _ENDS.add(kind)
-        self._has_dict = kind.__dictoffset__ != 0
-        self._names = tuple(dict.fromkeys(_slots(kind)))
-        self._slots = attrgetter("__class__", "__class__", *self._names)  # two make it a tuple
-
-    def _fields(self, thing: object) -> Collection[object]:
-        try:
-            found = self._slots(thing)[2:]
-        except AttributeError:  # some are not set yet
-            found = tuple(getattr(thing, name) for name in self._names if hasattr(thing, name))
-        return (*thing.__dict__.values(), *found) if self._has_dict else found
+def _is_walked(kind: type) -> bool:
+    """Whether something that could change may hang on objects of a type."""
+    if issubclass(kind, str | bytes | int | float | type) or kind.__module__ == signature.__name__:
+        return False
+    is_container = issubclass(kind, dict | list | tuple | set | frozenset | deque)
+    return is_container or kind.__module__.startswith(("folkmoot.", "tests.sim.watched"))
 
 
-class _Ways(dict[type, _Way]):
-    def __missing__(self, kind: type) -> _Way:
-        self[kind] = way = _Way(kind)
-        return way
-
-
-_WAYS = _Ways()
-_ENDS: set[type] = set()
-"""Types on which nothing hangs that could change: also what operations are declared with, which was
-half of all there is.
-"""
-
-
-def _slots(kind: type) -> Iterator[str]:
-    for owner in kind.__mro__:
-        slots = vars(owner).get("__slots__", ())
-        for name in (slots,) if isinstance(slots, str) else slots:
-            if name.startswith("__") and not name.endswith("__"):
-                yield f"_{owner.__name__.lstrip('_')}{name}"
-            elif name != "__weakref__":
-                yield name
+_IS_WALKED = _ByType(_is_walked)
+_HELD = _ByType(lambda kind: [one for one in kind.__mro__ if one in CHECKS])
+"""The classes whose invariants an object keeps."""
 
 
 def _rises(numbers: Iterable[Any]) -> bool:

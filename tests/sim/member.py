@@ -498,9 +498,10 @@ class Member:
                 replica.peer_frame(sender, frame_type, body, now)
         stalls, dropped = replica.counts.stalls, replica.counts.groups_dropped
         replica.turn(now)
-        self.world.trace.count("stalls noticed", replica.counts.stalls - stalls)
-        self.world.trace.count("groups dropped", replica.counts.groups_dropped - dropped)
-        self.world.trace.count("turns that left clients waiting", replica.clients.backlog.is_due)
+        counts = self.world.trace.counts
+        counts["stalls noticed"] += replica.counts.stalls - stalls
+        counts["groups dropped"] += replica.counts.groups_dropped - dropped
+        counts["turns that left clients waiting"] += replica.clients.backlog.is_due
         self._after_turn()
 
     def _after_turn(self) -> None:

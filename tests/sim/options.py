@@ -23,6 +23,15 @@ CHANGES = ("nothing", "members", "churn", "mix-ups")
 """What changes about the members in a run: nothing; who they are; and disks, addresses and clusters
 are mixed up, too.
 """
+_USUAL_LIMITS = LimitsConfig()
+_SMALL_LIMITS = LimitsConfig(
+    session_window=6,
+    session_events_max=16,
+    pending_bytes_max=1 << 16,
+    pending_reads_per_client=4,
+    pending_read_bytes_per_client=1 << 14,
+    kept_bytes_max=1 << 14,
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -161,16 +170,7 @@ class Options:
 
     def limits(self) -> LimitsConfig:
         """The servers' and clients' limits."""
-        if not self.small_limits:
-            return LimitsConfig()
-        return LimitsConfig(
-            session_window=6,
-            session_events_max=16,
-            pending_bytes_max=1 << 16,
-            pending_reads_per_client=4,
-            pending_read_bytes_per_client=1 << 14,
-            kept_bytes_max=1 << 14,
-        )
+        return _SMALL_LIMITS if self.small_limits else _USUAL_LIMITS
 
     def storage(self, node_id: int) -> StorageConfig:
         """A server's configuration of its disk: each compacts at indexes of its own."""

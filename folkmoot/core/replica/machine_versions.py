@@ -71,6 +71,7 @@ class MemberTypes:
         self.differing = {
             (type_name, name)
             for theirs in self._called.values()
+            if theirs != self._calls
             for type_name in self._calls.keys() & theirs.keys()
             for name, shape in self._calls[type_name].items()
             if theirs[type_name].get(name) != shape

@@ -25,14 +25,13 @@ class EverythingBounded(Checker):
         replica, raft = member.replica, member.raft
         limits, config = member.config.limits, member.config.raft
         leader, options = raft._leader, self.world.options
-        reads = [connection.read_bytes for connection in replica.clients.connections]
-        most = limits.pending_read_bytes_per_client
-        self._at_most("reads of a client", max(reads, default=0), most)
-        if replica.reads.size_bytes != sum(reads):
-            self.fail(f"reads take {sum(reads)} bytes, and {replica.reads.size_bytes} are counted")
-        for connection in replica.clients.connections:
-            most = options.full_bytes + 2 * options.frame_bytes + FRAME_SLACK
-            self._at_most("unsent", connection.link.unsent_bytes, most)
+        read_bytes, unsent_max = 0, options.full_bytes + 2 * options.frame_bytes + FRAME_SLACK
+        for one in replica.clients.connections:
+            read_bytes += one.read_bytes
+            self._at_most("reads of a client", one.read_bytes, limits.pending_read_bytes_per_client)
+            self._at_most("unsent", one.link.unsent_bytes, unsent_max)
+        if replica.reads.size_bytes != read_bytes:
+            self.fail(f"reads take {read_bytes} bytes, and {replica.reads.size_bytes} are counted")
         self._at_most("pending", replica.outstanding.size_bytes, limits.pending_bytes_max)
         self._at_most(
             "forwarded", replica.router.forwarded_bytes, limits.pending_bytes_max + FRAME_SLACK
