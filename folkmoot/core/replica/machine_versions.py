@@ -12,7 +12,8 @@ it is in the log, if it has heard from a member that does not know the type or t
 Each member says what it knows when another one connects to it (WELCOME), so also after each start.
 One that is away holds no client up, nor does one that was never heard: should it lack the type or
 the command when it comes back, it alone stops, and says which machine it is to be started with.
-Only if a majority was started without it the command waits for them: they would all stop.
+Only if a majority was started without it the command waits for them: they would all stop. Once
+one member is known to lack it, those that were never heard count towards that majority.
 """
 
 from __future__ import annotations
@@ -118,9 +119,10 @@ class MemberTypes:
 
     def _refuse(self, lacking: list[NodeId], what: str) -> None:
         """Raise BadCommand where the members that lack something would have to stop at it."""
-        if not lacking or (
-            self._away.issuperset(lacking) and 2 * len(lacking) <= len(self._others)
-        ):
+        if not lacking:
+            return
+        may_lack = len(lacking) + len(self._others - self._known.keys())
+        if self._away.issuperset(lacking) and 2 * may_lack <= len(self._others):
             return
         node_id = min(set(lacking) - self._away, default=lacking[0])
         raise BadCommand(

@@ -203,6 +203,19 @@ def test_a_member_that_is_away_refuses_no_type_but_a_majority_does() -> None:
     assert doubts([new], log.mux, members), "both would stop when they come back"
 
 
+def test_members_that_were_never_heard_may_complete_a_majority_that_lacks_a_type() -> None:
+    """Reproduces the first upgraded server of three, whose client stopped both others."""
+    log, _ = world()
+    new: list[Any] = [["n", "map", 1, {}], "clear", []]
+    members = MemberTypes()
+    members.follow([NodeId(2), NodeId(3)])
+    members.heard(NodeId(2), {"lock": 1})
+    members.left(NodeId(2))
+    assert doubts([new], log.mux, members), "member 3 may be as old as member 2"
+    members.heard(NodeId(3), {"map": 1})
+    assert doubts([new], log.mux, members) == {}
+
+
 def test_limits_are_those_of_the_cluster_for_what_is_restored_too() -> None:
     log, client = world()
     client.do(MAP, "set", "k", b"")
