@@ -53,9 +53,11 @@ bench: $(STAMP) ## measure, beside the peers that are installed; then as the sta
 soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
 	$(BIN)/python -m benchmarks.soak $(ARGS)
 
-sim: $(STAMP) ## simulate a cluster: SEED=n replays one run, SEEDS=m runs many, WITH=mix-ups changes more
+sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, HTML=file draws it
 	$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
-		$(if $(WITH),--with $(WITH))
+		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) \
+		$(if $(JOBS),--jobs $(JOBS)) $(if $(WITH),--with $(WITH)) $(if $(BUG),--bug $(BUG)) \
+		$(if $(OPTIONS),--options '$(OPTIONS)') $(if $(HTML),--html '$(HTML)') $(ARGS)
 
 fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEED=n replays one
 	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \

@@ -1,66 +1,135 @@
-"""`python -m tests.sim --seed N | --seeds M [--nodes 3|5]`: what `make sim` calls."""
+"""What `make sim` calls: run many seeds, or replay, draw and shrink one run."""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
+import itertools
+import math
+import os
 import sys
 import time
+import traceback
+from collections.abc import Mapping
+from pathlib import Path
 
+from tests.sim.campaign import LONG_RUN, Tally, run_all, with_bug
+from tests.sim.checks import Violation
 from tests.sim.options import CHANGES, Options
-from tests.sim.simulation import Failure, Outcome, simulate
-from tests.sim.trace import SOMETIMES
+from tests.sim.picture import draw
+from tests.sim.shrink import RUNS, Shrinker
+from tests.sim.simulation import Failure, simulate
 
-LONG_RUN = 300
-"""From so many seeds on, each counter must have counted."""
+PROGRESS_EACH = 100
 
 
 def main(argv: list[str] | None = None) -> int:
     """Run one seed or many; 1 if one fails, 2 if a long run never saw something."""
-    parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
-    parser.add_argument("--seed", type=int, help="replay this one, and print its options")
-    parser.add_argument("--seeds", type=int, default=20, help="run so many (default: 20)")
-    parser.add_argument("--first", type=int, default=0, help="begin with this seed (default: 0)")
-    parser.add_argument("--nodes", type=int, choices=(3, 5), help="instead of what the seed says")
-    parser.add_argument("--with", choices=CHANGES, default="", dest="changes", help="what changes")
-    parser.add_argument("--tail", type=int, default=60, help="records to print of a failure")
+    parser = _parser()
     arguments = parser.parse_args(argv)
-
-    def options_of(seed: int) -> Options:
-        return Options.draw(seed, arguments.nodes, arguments.changes)
-
-    if arguments.seed is not None:
-        seeds = range(arguments.seed, arguments.seed + 1)
-        print(options_of(arguments.seed).describe())
-    else:
-        seeds = range(arguments.first, arguments.first + arguments.seeds)
-    begun = time.perf_counter()
-    outcomes: list[Outcome] = []
-    for seed in seeds:
+    if arguments.options is not None:
         try:
-            outcomes.append(simulate(options_of(seed), tail=arguments.tail))
-        except Failure as failure:
-            print(failure)
-            return 1
-    return _report(outcomes, time.perf_counter() - begun)
+            options = Options.parse(arguments.options)
+        except ValueError as error:
+            parser.error(f"--options: {error}")
+    elif arguments.seed is not None:
+        options = Options.draw(arguments.seed, arguments.nodes, arguments.changes)
+    elif arguments.html:
+        parser.error("--html draws one run: say which, by --seed or --options")
+    else:
+        return _run_many(arguments)
+    with with_bug(arguments.bug):
+        return _run_one(options, arguments)
 
 
-def _report(outcomes: list[Outcome], elapsed_s: float) -> int:
-    if len(outcomes) == 1:
-        print(f"trace {outcomes[0].digest}")
-    totals = {name: sum(outcome.counts[name] for outcome in outcomes) for name in SOMETIMES}
-    for name, total in totals.items():
-        print(f"{total:10}  {name}")
-    simulated_s = sum(outcome.simulated_s for outcome in outcomes)
-    events = sum(outcome.events for outcome in outcomes)
-    print(
-        f"{len(outcomes)} seeds, {simulated_s:.0f} simulated seconds, {events} events in "
-        f"{elapsed_s:.1f} s: {len(outcomes) / elapsed_s:.2f} seeds/s"
-    )
-    never = [name for name, total in totals.items() if not total]
-    if never and len(outcomes) >= LONG_RUN:
-        print(f"never happened: {', '.join(never)}")
-        return 2
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
+    add = parser.add_argument
+    add("--nodes", type=int, choices=(3, 5), help="instead of what the seed says")
+    add("--with", choices=CHANGES, default="", dest="changes", help="what alone changes")
+    add("--bug", default="", help="plant this bug: a name from tests/sim/seeds.json")
+    add = parser.add_argument_group("many runs").add_argument
+    add("--seeds", type=int, help="run so many (default: 20, or all that fit into --seconds)")
+    add("--seconds", type=float, help="hand out no more seeds after so long")
+    add("--first", type=int, default=0, help="begin with this seed (default: 0)")
+    add("--jobs", type=int, default=os.cpu_count() or 1, help="processes (default: one a core)")
+    add = parser.add_argument_group("one run").add_argument
+    add("--seed", type=int, help="replay this one")
+    add("--options", help="replay the run with these options, as a failure prints them")
+    add("--html", type=Path, help="draw it into this file")
+    add("--tail", type=int, default=60, help="records to print of a failure")
+    add("--shrink", type=int, help=f"runs to spend on shrinking (default: {RUNS} for a seed)")
+    return parser
+
+
+def _run_one(options: Options, arguments: argparse.Namespace) -> int:
+    print(options.describe())
+    if arguments.html:
+        arguments.html.write_text(draw(options, _suffix(arguments)), encoding="utf-8")
+        _progress(f"drawn: {arguments.html}")
+    try:
+        outcome = simulate(options, tail=arguments.tail)
+    except Failure as failure:
+        if not isinstance(failure.__cause__, Violation):
+            traceback.print_exception(failure.__cause__)
+        print(f"{failure}{_suffix(arguments)}", flush=True)
+        _shrink(options, failure, arguments)
+        return 1
+    _show_counts(outcome.counts)
+    print(f"{outcome.simulated_s:.1f} s, {outcome.events} events, trace {outcome.digest}")
     return 0
+
+
+def _shrink(options: Options, failure: Failure, arguments: argparse.Namespace) -> None:
+    usual = 0 if arguments.options or arguments.html else RUNS
+    runs = usual if arguments.shrink is None else arguments.shrink
+    if not runs:
+        return
+    shrinker = Shrinker(options, failure, runs)
+    shrinker.on_progress, before = _progress, shrinker.size
+    _progress("shrinking; Ctrl-C keeps the smallest so far")
+    with contextlib.suppress(KeyboardInterrupt):
+        shrinker.shrink()
+    print(f"--- shrunk from {before}\n             to {shrinker.size}\n{shrinker.failure.what}")
+    print(f"--- replay: {shrinker.options.replay()}{_suffix(arguments)}")
+
+
+def _run_many(arguments: argparse.Namespace) -> int:
+    begun, tally = time.perf_counter(), Tally(arguments.first)
+    ends_at = begun + (arguments.seconds or math.inf)
+    count = arguments.seeds or (None if arguments.seconds else 20)
+    seeds = itertools.islice(itertools.count(arguments.first), count)
+    in_time = itertools.takewhile(lambda _: time.perf_counter() < ends_at, seeds)
+    runs = (Options.draw(seed, arguments.nodes, arguments.changes) for seed in in_time)
+    with contextlib.suppress(KeyboardInterrupt):
+        for result in run_all(runs, arguments.jobs, arguments.bug):
+            tally.add(result)
+            if result.problem:
+                _progress(f"seed {result.options.seed} FAILED: {result.problem}")
+            if tally.seeds % PROGRESS_EACH == 0:
+                _progress(f"done up to seed {result.options.seed}: {len(tally.failed)} failed")
+    _show_counts(tally.counts)
+    print(tally.table(time.perf_counter() - begun, arguments.jobs), end="\n\n")
+    for result in tally.failed:
+        print(f"- `{result.options.replay()}{_suffix(arguments)}`: {result.problem}")
+    # `--with` leaves some things out on purpose.
+    is_incomplete = tally.never and tally.seeds >= LONG_RUN and not arguments.changes
+    if is_incomplete:
+        print(f"- never happened: {', '.join(tally.never)}")
+    return 1 if tally.failed else 2 if is_incomplete else 0
+
+
+def _suffix(arguments: argparse.Namespace) -> str:
+    """What a line that replays a run needs beside its options."""
+    return f" BUG={arguments.bug}" if arguments.bug else ""
+
+
+def _show_counts(counts: Mapping[str, int]) -> None:
+    _progress("\n".join(f"{count:10}  {name}" for name, count in counts.items() if count))
+
+
+def _progress(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
 
 
 if __name__ == "__main__":

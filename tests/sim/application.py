@@ -15,7 +15,14 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.errors import CommandError, FolkmootError, Overloaded, SessionEnded
+from folkmoot.core.errors import (
+    CommandError,
+    FolkmootError,
+    LimitExceeded,
+    Overloaded,
+    PermissionDenied,
+    SessionEnded,
+)
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
@@ -24,6 +31,7 @@ from folkmoot.core.types import Consistency
 from tests.sim.across import AcrossWork
 from tests.sim.every_primitive import PrimitiveWork
 from tests.sim.fragile import FragileWork
+from tests.tables import TABLES
 
 if TYPE_CHECKING:
     from tests.sim.client import SimClient
@@ -37,7 +45,7 @@ OPEN_CALLS_MAX = 24
 class Call(Command):
     """A command of an application, and what it does with the answer."""
 
-    __slots__ = ("args", "client", "name", "then")
+    __slots__ = ("args", "begun_at", "client", "name", "then")
 
     def __init__(
         self,
@@ -53,6 +61,7 @@ class Call(Command):
         self.name = name
         self.args = args
         self.then = then
+        self.begun_at = client.world.scheduler.now
 
     @property
     def was_decided(self) -> bool:
@@ -67,7 +76,7 @@ class Call(Command):
 class Ask(Query):
     """A read of an application."""
 
-    __slots__ = ("args", "behind", "client", "floor", "name")
+    __slots__ = ("args", "begun_at", "behind", "client", "floor", "name")
 
     def __init__(
         self,
@@ -81,10 +90,17 @@ class Ask(Query):
         self.client = client
         self.name = name
         self.args = args
+        self.begun_at = client.world.scheduler.now
         self.floor = 0
         """The index below which the answer must not lie; the checks' to set."""
         self.behind: Call | None = None
         """The last command that was issued before it."""
+
+    @property
+    def was_refused(self) -> bool:
+        """Whether nothing was read. `checks/policy.py` judges the refusals by rules and quotas."""
+        is_by_policy = isinstance(self.error, PermissionDenied | LimitExceeded)
+        return isinstance(self.error, Overloaded) or (is_by_policy and self.client.is_tenant)
 
     def finished(self) -> None:
         """The answer is here."""
@@ -134,6 +150,21 @@ class Application:
         FragileWork(self).start()
         PrimitiveWork(self).start()
         self._across.start()
+        self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)
+
+    def repeat(self, rate: float, act: Callable[[], None]) -> None:
+        """Do something so many times a second, at random, while this application works."""
+        client = self.client
+
+        def step() -> None:
+            if client.is_alive and not self.is_draining:
+                self.repeat(rate, act)
+                if not client.is_paused and len(self.pending) < OPEN_CALLS_MAX:
+                    act()
+                    client.wake()
+
+        if rate:
+            client.world.scheduler.after(self.rng.expovariate(rate), step)
 
     def drain(self) -> None:
         """Begin nothing new, and give back what is held."""
@@ -245,6 +276,11 @@ class Application:
         keys = [f"more {rng.randint(0, 30)}" for _ in range(rng.randint(1, 4))]
         ttl = rng.choice((0, -1, rng.randint(50, 5000)))
         self._call(self.map, "set_many", (dict.fromkeys(keys, padded), ttl))
+
+    def _use_till(self) -> None:
+        """Call the machine that is being upgraded, sometimes as only its new release allows."""
+        till = self.client.core.targets.make("till", "till", 1, {})
+        self._call(till, "refund" if self.rng.random() < 0.15 else "sell", ())
 
     def _publish(self) -> None:
         self._written += 1
@@ -417,6 +453,10 @@ class Application:
             return
         world.trace.count(f"commands {_outcome(error)}")
         world.trace.count("commands refused", int(isinstance(error, Overloaded)))
+        if error is None and operation.target.type_name in TABLES:
+            world.trace.count(f"commands ok: {operation.target.type_name}")
+        if operation.target.name == "left" and operation.was_decided:  # one of a pair
+            world.trace.count("transactions done" if error is None else "transactions refused")
         world.checks.answered(self.client, operation)
         if operation.then is not None and not isinstance(error, SessionEnded):
             operation.then(operation)

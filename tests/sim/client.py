@@ -19,6 +19,7 @@ from folkmoot.transport.frame import Frame, FrameReader
 from tests.sim.application import Application
 from tests.sim.links import Connection
 from tests.sim.scheduler import NEVER, Clock, Timer
+from tests.sim.tenants import OPERATOR, TENANTS, Operator, Tenant
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
@@ -64,7 +65,13 @@ class SimClient:
         self._inbox: list[tuple[int, list[Frame] | None, str]] = []
         self._connect_by: dict[int, float] = {}
         self._timer = Timer(world.scheduler, self._on_timer)
-        self.application = Application(self, world.random(f"application {number}.{life}"))
+        self.is_tenant = number >= options.clients
+        self.identity = ""
+        """What its certificate would say."""
+        if options.policy_rate:
+            self.identity = TENANTS[number - options.clients] if self.is_tenant else OPERATOR
+        kind = Tenant if self.is_tenant else Operator if options.policy_rate else Application
+        self.application: Application = kind(self, world.random(f"application {number}.{life}"))
         self.core.start()
         self.application.start()
         self.wake()

@@ -52,6 +52,9 @@ class PeerLink:
             self.stream.send(data)
             full_bytes = self.network.options.full_bytes
             self.is_full = self.is_full or self.stream.unsent_bytes > full_bytes
+        else:
+            way = self.source.name, self.target.name
+            self.network.note(way, self.network.scheduler.now, data, is_lost=True)
 
     def breaks(self) -> None:
         """The connection is lost: frames are, from some point on, and then it is made again."""
@@ -59,6 +62,7 @@ class PeerLink:
             self.stream.breaks()
             self.stream, self.is_full = None, False
             if self.source.is_up:
+                self.source.on_peer_down(self.node_id)
                 self._again()
 
     def target_ended(self) -> None:
@@ -122,7 +126,7 @@ class PeerLink:
         """Return what the other says of itself, if the two may speak."""
         source, target = self.source, self.target
         if not self.network.options.greets:
-            return source.multiplexer.directory.machines()
+            return target.multiplexer.directory.machines()
         met = greet(source.replica, target.replica, self.node_id)
         source.wake()
         target.wake()

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import FolkmootError, Overloaded
+from folkmoot.core.errors import ConfigError, FolkmootError, Overloaded
 from folkmoot.core.identity import Identity
+from folkmoot.core.levels import lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.connection import ClientConnection
@@ -25,13 +26,13 @@ from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.machine_faults import KnownFault, NotSaved, ResourceFailed
+from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.sim.checks import Checks
 from tests.sim.disk import SimDisk
-from tests.sim.fragile import mend, mended
+from tests.sim.fragile import Fragile, mend, mended
 from tests.sim.links import Connection, PeerLink, ServerLink
 from tests.sim.scheduler import Clock, Timer, end_of
 from tests.sim.watched import WatchedMultiplexer, WatchedRaft
@@ -67,6 +68,9 @@ class Member:
         """The point at which it is to crash next."""
         self.is_gone = False
         """Its disk is lost."""
+        self.has_new_release = False
+        """What is installed, and runs from the next start on: see `releases.py`."""
+        self._runs_old_release = False
         self.away_until = 0.0
         """It does not start again before."""
         self.config: NodeConfig
@@ -87,7 +91,7 @@ class Member:
 
     def _clear(self) -> None:
         self._durable: int | None = None
-        self._ups: list[tuple[NodeId, Mapping[str, Any]]] = []
+        self._ups: list[tuple[NodeId, Mapping[str, Any] | None]] = []
         self._peer_inbox: list[tuple[NodeId, list[Frame]]] = []
         self._sent = False
         self._connections.clear()
@@ -186,6 +190,31 @@ class Member:
             self.world.crashed(self)
             return
         self.life += 1
+        self._runs_old_release = bool(self.world.options.upgrade_rate) and not self.has_new_release
+        try:
+            self._recover()
+        except (ConfigError, MachineFault) as error:
+            self._replace_old_release(error)
+            self.disk.files.kill()
+            self.world.crashed(self)
+        else:
+            self._begin_to_run()
+
+    def install_release(self, *, is_new: bool) -> None:
+        """Have this release from the next start on."""
+        self.has_new_release = is_new
+        self.world.trace.add("upgrade" if is_new else "rollback", self.name)
+        self.world.trace.count("upgrades" if is_new else "rollbacks")
+
+    def _replace_old_release(self, error: Exception) -> None:
+        """Do what the error tells the operator. No other release has a reason to stop."""
+        if not self._runs_old_release:
+            raise error
+        self.world.trace.add("too old", self.name, str(error))
+        self.world.trace.count("old releases that refused the log")
+        self.install_release(is_new=True)
+
+    def _recover(self) -> None:
         store = self.disk.store
         self._now = self.clock.now()
         registry = self._registry()
@@ -204,7 +233,9 @@ class Member:
             now=self._now,
             reports=reports,
         )
-        if registry is not self.world.registry:
+        if lacks := lacking(self.raft.configuration.levels, registry.levels):
+            raise ConfigError(lacks)
+        if registry.machines[Fragile.type_name] is not Fragile:
             mend(registry, reports, store.compaction.index, self.world.faults)
         self.raft.member = multiplexer.member = self
         self.raft.state.effects.is_watched = True
@@ -219,9 +250,11 @@ class Member:
         )
         self.replica.trace = self._on_trace
         self.replica.free_memory = lambda: self.free_memory
+
+    def _begin_to_run(self) -> None:
         self.is_up, self.is_paused, self.strike, self._stop_by = True, False, "", None
         self._clear()
-        trace = self.world.trace
+        trace, store = self.world.trace, self.disk.store
         where = store.start.index, store.compaction.index, store.last_index
         trace.add("start", self.name, self.life, store.hard_state.term, *where)
         if self.life > 1:
@@ -244,10 +277,11 @@ class Member:
     def _registry(self) -> Registry:
         """The machines of this life: perhaps some were mended since the last."""
         world, mending = self.world, self.world.options.mending
+        registry = world.newest_registry if self.has_new_release else world.registry
         if not mending or not world.faults or self._rng.random() >= mending:
-            return world.registry
+            return registry
         world.trace.count("machines mended")
-        return mended(world.registry)
+        return mended(registry)
 
     def _on_trace(self, event: Any) -> None:
         if isinstance(event, SnapshotTaken):
@@ -271,6 +305,7 @@ class Member:
         count, sessions = self.world.trace.count, list(self.multiplexer.sessions)
         count("sessions restored with events", sum(bool(one.events.count) for one in sessions))
         count("sessions restored with answers", sum(bool(one.results) for one in sessions))
+        count("policies restored", self.multiplexer.sessions.policy.is_active)
         count("deadlines restored", int(self.multiplexer.next_deadline() is not None))
 
     def crash(self, *, power_cut: bool) -> None:
@@ -371,6 +406,12 @@ class Member:
         self._ups.append((node_id, told))
         self.wake()
 
+    def on_peer_down(self, node_id: NodeId) -> None:
+        """A link to another member is lost."""
+        if self.world.options.upgrade_rate:  # in other runs, one more turn would void stored seeds
+            self._ups.append((node_id, None))
+            self.wake()
+
     def accept(self, connection: Connection) -> ClientConnection:
         """A client has connected."""
         link = ServerLink(
@@ -379,6 +420,7 @@ class Member:
             lambda data: self._received(connection, data),
         )
         server = ClientConnection(link, self.replica.clients.answers.unflushed)
+        server.identity = connection.client.identity
         if self._stop_by is not None:
             self.replica.clients.refuse(server, Overloaded("this server is stopping"))
         else:
@@ -458,6 +500,9 @@ class Member:
             self._turn()
             if self.world.options.inline_sync:
                 self._settle_all()
+        except (ConfigError, MachineFault) as error:
+            self._replace_old_release(error)
+            self.crash(power_cut=False)
         finally:
             self._is_turning = False
         if self.is_up:
@@ -491,7 +536,10 @@ class Member:
             replica.upkeep.look()
         ups, self._ups = self._ups, []
         for node_id, told in ups:
-            replica.peer_up(node_id, told)
+            if told is None:
+                replica.peer_down(node_id)
+            else:
+                replica.peer_up(node_id, told)
         peer_inbox, self._peer_inbox = self._peer_inbox, []
         for sender, frames in peer_inbox:
             for frame_type, _, body in frames:

@@ -14,6 +14,7 @@ from folkmoot.core.errors import FolkmootError, StorageFull
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.types import NodeId
 from tests.sim.network import Way
+from tests.sim.options import Fault
 
 if TYPE_CHECKING:
     from tests.sim.client import SimClient
@@ -26,12 +27,35 @@ NEAR = 20
 """Entries that a new voter may lack."""
 
 
+class SeekableRandom(random.Random):
+    """Random numbers as a tape: a fault gets the same ones when those before it are left out."""
+
+    def __init__(self, source: random.Random) -> None:
+        self._beginning = source.getstate()
+        self.seek(0)
+
+    def seek(self, position: int) -> None:
+        """Go to a place, counted in words of 32 bits."""
+        self.setstate(self._beginning)
+        self.position = 0
+        self.getrandbits(32 * position)
+
+    def getrandbits(self, k: int, /) -> int:
+        self.position += (k + 31) // 32
+        return super().getrandbits(k)
+
+    def random(self) -> float:
+        self.position += 2
+        return super().random()
+
+
 class Nemesis:
     """All faults of one run."""
 
     def __init__(self, world: Simulation, rng: random.Random) -> None:
         self.world = world
-        self.rng = rng
+        self.rng = SeekableRandom(rng)
+        self.struck: list[Fault] = []
         options = world.options
         rates: list[tuple[float, Callable[[], None]]] = [
             (options.crash_rate, self.crash),
@@ -43,7 +67,7 @@ class Nemesis:
             (options.stop_rate, self.stop),
             (options.member_rate, self.change_members),
             (options.member_rate / 2, self.lose_disk),
-            (options.mix_up_rate / 2, world.strangers.come),
+            (options.mix_up_rate / 2, self.stranger),
             (options.mix_up_rate / 2, self.move),
             (options.clock_change_rate, self.change_clock),
             (options.slow_disk_rate, self.slow_disk),
@@ -53,6 +77,7 @@ class Nemesis:
             (options.away_rate, self.send_away),
             (options.client_crash_rate, self.crash_client),
             (options.client_pause_rate, self.pause_client),
+            (options.upgrade_rate, self.upgrade),
         ]
         self._acts = [(rate, act) for rate, act in rates if rate]
         self._rate = sum(rate for rate, _ in self._acts)
@@ -60,7 +85,11 @@ class Nemesis:
 
     def start(self) -> None:
         """Begin."""
-        if self._rate:
+        faults = self.world.options.faults
+        if faults is not None:
+            for fault in faults:
+                self.world.scheduler.at(fault.at_s, self._strike_again, fault)
+        elif self._rate:
             self._later()
 
     def _later(self) -> None:
@@ -70,7 +99,18 @@ class Nemesis:
         if self.is_over:
             return
         self._later()
-        self.rng.choices([act for _, act in self._acts], [rate for rate, _ in self._acts])[0]()
+        (act,) = self.rng.choices([act for _, act in self._acts], [rate for rate, _ in self._acts])
+        self._do(act)
+
+    def _strike_again(self, fault: Fault) -> None:
+        for _, act in self._acts:
+            if act.__name__ == fault.kind and not self.is_over:
+                self.rng.seek(fault.position)
+                self._do(act)
+
+    def _do(self, act: Callable[[], None]) -> None:
+        self.struck.append(Fault(act.__name__, self.world.scheduler.now, self.rng.position))
+        act()
 
     # -- who -----------------------------------------------------------------------------------
 
@@ -109,6 +149,19 @@ class Nemesis:
         if member is not None and not member.is_paused:
             member.stop()
 
+    def upgrade(self) -> None:
+        """Start a server again with the new release; sometimes, one that has it with the old."""
+        is_back = self.rng.random() < 0.2
+        ready = [one for one in self.world.up if one.replica.standing.founding is None]
+        ready = [one for one in ready if one.has_new_release == is_back]
+        if ready:
+            member = self.rng.choice(ready)
+            member.install_release(is_new=not is_back)
+            if self.rng.random() < 0.5:
+                member.stop()
+            else:
+                member.crash(power_cut=self.world.power_cut())
+
     def pause(self) -> None:
         """Let a server stand still, for a moment or beyond all timeouts."""
         member = self._victim()
@@ -141,6 +194,10 @@ class Nemesis:
         others = len(ids) if self.world.options.greets else self.rng.randint(0, 2)
         # Who leaves in a run without greetings may come back.
         self._change_to(ids[:voting], ids[voting : voting + others])
+
+    def stranger(self) -> None:
+        """Let a server that is no member be where one should be."""
+        self.world.strangers.come()
 
     def move(self) -> None:
         """Let a server go to other addresses."""

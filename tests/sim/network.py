@@ -16,12 +16,24 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Iterable
+from typing import NamedTuple
 
 from tests.sim.options import Options
 from tests.sim.scheduler import Scheduler
 from tests.sim.trace import Trace
 
 Way = tuple[str, str]
+
+
+class Passage(NamedTuple):
+    """Bytes that went from one to another, or were lost on the way."""
+
+    sender: str
+    receiver: str
+    sent_at: float
+    ended_at: float
+    data: bytes
+    is_lost: bool
 
 
 class Network:
@@ -38,6 +50,8 @@ class Network:
         """No drops, repeats or long delays any more, and nothing overtakes anything."""
         self.changes = 0
         """How often ways were blocked or opened."""
+        self.passages: list[Passage] | None = None
+        """What became of everything that was sent, where a picture is wanted."""
         self._blocks: dict[int, frozenset[Way]] = {}
         self._blocked: set[Way] = set()
         self._number = 0
@@ -50,9 +64,18 @@ class Network:
             return rng.random() ** 2 * options.tail_s
         return options.latency_s * (0.5 + rng.random())
 
+    def note(self, way: Way, sent_at: float, data: bytes | None, *, is_lost: bool) -> None:
+        """Bytes arrive now, or are lost now."""
+        if self.passages is not None and data:
+            self.passages.append(Passage(*way, sent_at, self.scheduler.now, data, is_lost))
+
     def is_open(self, sender: str, receiver: str) -> bool:
         """Whether frames get through."""
         return (sender, receiver) not in self._blocked
+
+    def blocked_from(self, name: str) -> list[str]:
+        """The ways from and to somebody that are blocked, for people."""
+        return [f"{way[0]}→{way[1]}" for way in sorted(self._blocked) if name in way]
 
     def block(self, ways: Iterable[Way]) -> int:
         """Block these ways; return the number to `unblock` by."""
@@ -91,11 +114,13 @@ class Network:
     ) -> None:
         """Send something that may be lost, repeated and overtaken."""
         options, rng = self.options, self.rng
+        way, now = (sender, receiver), self.scheduler.now
         if self.calm:  # each command that is overtaken would wait for a second
-            self.scheduler.after(options.latency_s, self._arrive, sender, receiver, data, deliver)
+            self.scheduler.after(options.latency_s, self._arrive, way, now, data, deliver)
             return
         if rng.random() < options.drop:
             self.trace.count("frames dropped")
+            self.note(way, now, data, is_lost=True)
             return
         copies = 1
         if rng.random() < options.repeat:
@@ -103,12 +128,13 @@ class Network:
             copies = 2
         for copy in range(copies):
             late = rng.random() * 2 * options.tail_s if copy else 0.0
-            self.scheduler.after(self.delay() + late, self._arrive, sender, receiver, data, deliver)
+            self.scheduler.after(self.delay() + late, self._arrive, way, now, data, deliver)
 
     def _arrive(
-        self, sender: str, receiver: str, data: bytes, deliver: Callable[[bytes], None]
+        self, way: Way, sent_at: float, data: bytes, deliver: Callable[[bytes], None]
     ) -> None:
-        if self.is_open(sender, receiver):
+        self.note(way, sent_at, data, is_lost=not self.is_open(*way))
+        if self.is_open(*way):
             deliver(data)
 
 
@@ -147,7 +173,8 @@ class Stream:
         self.on_arrival: Callable[[], None] = lambda: None
         self._network = network
         self._deliver = deliver
-        self._flight: deque[tuple[float, bytes | None]] = deque()
+        self._flight: deque[tuple[float, bytes | None, float]] = deque()
+        """When each piece is due, what it is, and when it was sent."""
         self._scheduled = False
 
     def send(self, data: bytes) -> None:
@@ -163,17 +190,20 @@ class Stream:
 
     def breaks(self) -> None:
         """Lose what is under way from some point on, and then tell the receiver."""
-        keep = self._network.rng.randint(0, len(self._flight))
-        while len(self._flight) > keep:
-            self.unsent_bytes -= len(self._flight.pop()[1] or b"")
+        self._lose_all_but(self._network.rng.randint(0, len(self._flight)))
         self.is_over = False
         self.end()
 
     def drop(self) -> None:
         """The receiver is gone: nothing arrives any more."""
-        self._flight.clear()
-        self.unsent_bytes = 0
+        self._lose_all_but(0)
         self.is_over = True
+
+    def _lose_all_but(self, count: int) -> None:
+        while len(self._flight) > count:
+            _, data, sent_at = self._flight.pop()
+            self.unsent_bytes -= len(data or b"")
+            self._network.note((self.sender, self.receiver), sent_at, data, is_lost=True)
 
     def resume(self) -> None:
         """Go on after the way was blocked."""
@@ -184,7 +214,7 @@ class Stream:
         when = network.scheduler.now + network.delay()
         if self._flight:
             when = max(when, self._flight[-1][0])
-        self._flight.append((when, data))
+        self._flight.append((when, data, network.scheduler.now))
         self.unsent_bytes += len(data or b"")
         self._schedule(when)
 
@@ -202,7 +232,8 @@ class Stream:
             network.stall(self)
             return
         while flight and flight[0][0] <= network.scheduler.now:
-            data = flight.popleft()[1]
+            _, data, sent_at = flight.popleft()
+            network.note((self.sender, self.receiver), sent_at, data, is_lost=False)
             self.unsent_bytes -= len(data or b"")
             self._deliver(self, data)
             self.on_arrival()

@@ -70,7 +70,7 @@ class Newcomers:
             if member.is_up and not member.is_paused and member.raft.role is Role.LEADER:
                 try:
                     answer = member.replica.member_changes.join(
-                        member.local_now(), info, world.registry.levels
+                        member.local_now(), info, world.newest_registry.levels
                     )
                 except BadCommand:  # whose place it was to take has left meanwhile
                     info = attrs.evolve(info, replaces=0)
@@ -88,6 +88,7 @@ class Newcomers:
         member = Member(world, NodeId(answer["node_id"]), world.new_clock())
         member.configure(peer_address=info.peer_address, client_address=info.client_address)
         member.identity = identity_of(answer, info.directory_id)
+        member.has_new_release = True
         world.trace.add("newcomer", member.name)
         world.add(member)
         member.start()

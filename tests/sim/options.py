@@ -10,8 +10,9 @@ simulated seconds: sessions time out after 1.5 to 6 s.
 
 from __future__ import annotations
 
+import json
 import random
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -19,9 +20,9 @@ from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
 
 CHURN_RATE = 0.9
 """Changes of members a second: more than any seed draws."""
-CHANGES = ("nothing", "members", "churn", "mix-ups")
-"""What changes about the members in a run: nothing; who they are; and disks, addresses and clusters
-are mixed up, too.
+CHANGES = ("nothing", "members", "churn", "mix-ups", "policy", "releases")
+"""What alone is to change about the cluster: nothing; its members; the same, often; disks,
+addresses and clusters are mixed up, too; access rules and quotas; the release that servers run.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -32,6 +33,24 @@ _SMALL_LIMITS = LimitsConfig(
     pending_read_bytes_per_client=1 << 14,
     kept_bytes_max=1 << 14,
 )
+
+
+class Fault(NamedTuple):
+    """One act of the nemesis, written as `crash@1.25/17`."""
+
+    kind: str
+    at_s: float
+    position: int
+    """Where in the nemesis's random numbers its details are drawn: whom it hits, for how long."""
+
+    def __str__(self) -> str:
+        return f"{self.kind}@{self.at_s}/{self.position}"
+
+    @classmethod
+    def parse(cls, text: str) -> Fault:
+        """Read what `str` wrote."""
+        kind, at_s, position = text.replace("@", "/").split("/")
+        return cls(kind, float(at_s), int(position))
 
 
 @attrs.frozen(kw_only=True)
@@ -144,11 +163,19 @@ class Options:
     across_rate: float = 0.0
     """What each client does across primitives: nested locks, transactions, one of several."""
 
+    policy_rate: float = 0.0
+    """Changes of access rules and quotas. Then there are tenants, too: clients that they bind."""
+    upgrade_rate: float = 0.0
+    """A server starts again with the next release of a machine, or with the old one again."""
+
     # limits
     small_limits: bool = False
     segment_bytes: int = 1 << 14
     padding: int = 0
     """Bytes by which some values are longer than they need be."""
+
+    faults: tuple[Fault, ...] | None = None
+    """These in the place of random ones, as far as their kinds have a rate: see `shrink.py`."""
 
     @property
     def uses_leases(self) -> bool:
@@ -201,6 +228,27 @@ class Options:
         ]
         return " ".join(shown)
 
+    @classmethod
+    def parse(cls, text: str) -> Options:
+        """Read what `describe` wrote. Raises ValueError."""
+        values: dict[str, Any] = {}
+        for word in text.split():
+            name, _, value = word.partition("=")
+            if name not in attrs.fields_dict(cls):
+                raise ValueError(f"there is no option {name!r}: see tests/sim/options.py")
+            if name == "faults":
+                values[name] = tuple(Fault.parse(one) for one in value.split(",") if one)
+            else:
+                values[name] = json.loads(value.lower())
+        return cls(**values)
+
+    def replay(self) -> str:
+        """The shortest command that makes this run."""
+        for changes in ("", *CHANGES):
+            if self == Options.draw(self.seed, changes=changes):
+                return f"make sim SEED={self.seed}" + (f" WITH={changes}" if changes else "")
+        return f"make sim OPTIONS='{self.describe()}'"
+
     @property
     def greets(self) -> bool:
         """Whether members speak only to those who say who they are."""
@@ -211,17 +259,16 @@ class Options:
         """Whether servers lose their disks for good, and others take their place."""
         return self.member_rate > 0.0
 
-    @property
-    def changes(self) -> str:
-        """What changes about the members: one of CHANGES."""
-        if self.member_rate >= CHURN_RATE and not self.mix_up_rate:
-            return "churn"
-        return "mix-ups" if self.mix_up_rate else "members" if self.member_rate else "nothing"
-
     def with_changes(self, changes: str) -> Options:
-        """The same run, in which this changes about the members."""
+        """The same run, in which this changes: one of CHANGES."""
         if changes == "nothing":
             return self
+        if changes == "policy":
+            rate = random.Random(f"folkmoot policy {self.seed}").uniform(0.5, 4.0)
+            return attrs.evolve(self, policy_rate=round(rate, 3))
+        if changes == "releases":
+            rate = random.Random(f"folkmoot releases {self.seed}").uniform(0.2, 0.8)
+            return attrs.evolve(self.over_streams(), upgrade_rate=round(rate, 3))
         rate = random.Random(f"folkmoot members {self.seed}").uniform(0.1, 0.8)
         changed = attrs.evolve(
             self, member_rate=CHURN_RATE if changes == "churn" else round(rate, 3)
@@ -229,10 +276,11 @@ class Options:
         if changes in ("members", "churn"):
             return changed
         rate = random.Random(f"folkmoot mix-ups {self.seed}").uniform(0.1, 0.8)
-        # Who greets does so on a connection.
-        return attrs.evolve(
-            changed, mix_up_rate=round(rate, 3), datagrams=False, drop=0.0, repeat=0.0
-        )
+        return attrs.evolve(changed.over_streams(), mix_up_rate=round(rate, 3))
+
+    def over_streams(self) -> Options:
+        """The same without datagrams: members say who they are when a connection begins."""
+        return attrs.evolve(self, datagrams=False, drop=0.0, repeat=0.0)
 
     @classmethod
     def draw(cls, seed: int, nodes: int | None = None, changes: str = "") -> Options:
@@ -268,9 +316,16 @@ class Options:
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
             encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),
         )
-        drawn = random.Random(f"folkmoot changes of members {seed}").random()
-        drawn_changes = "mix-ups" if drawn < 0.2 else "members" if drawn < 0.5 else "nothing"
-        return options.with_changes(changes or drawn_changes)
+        for one in [changes] if changes else _draw_changes(seed):
+            options = options.with_changes(one)
+        return options
+
+
+def _draw_changes(seed: int) -> list[str]:
+    rng = random.Random(f"folkmoot changes of members {seed}")
+    drawn = rng.random()
+    of_members = "mix-ups" if drawn < 0.2 else "members" if drawn < 0.5 else "nothing"
+    return [of_members, *(one for one in ("policy", "releases") if rng.random() < 0.15)]
 
 
 class Maybe:
@@ -352,4 +407,4 @@ def _draw_answers(rng: random.Random) -> dict[str, Any]:
 
 
 def _short(value: Any) -> str:
-    return f"{value:g}" if isinstance(value, float) else str(value)
+    return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)

@@ -25,6 +25,7 @@ class Scheduler:
     def __init__(self) -> None:
         self.now = 0.0
         self.events = 0
+        self.after_event: Callable[[], None] | None = None
         self._heap: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
         self._number = 0
         self._same_time = 0
@@ -54,6 +55,8 @@ class Scheduler:
                 f"{self.events} events in {when:.1f} s: messages beget messages"
             )
             act(*args)
+            if self.after_event is not None:
+                self.after_event()
             if done is not None and done():
                 return True
         self.now = max(self.now, until)

@@ -13,7 +13,9 @@ has begun, and schedules what it likes.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable
+import re
+import traceback
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import TYPE_CHECKING, TypeVar
 
@@ -36,10 +38,12 @@ from tests.sim.member import Member
 from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.newcomers import Newcomers
-from tests.sim.options import Options
+from tests.sim.options import Fault, Options
+from tests.sim.releases import NewTill, Till
 from tests.sim.scale import scaled
 from tests.sim.scheduler import Clock, Scheduler
 from tests.sim.strangers import Strangers
+from tests.sim.tenants import TENANTS
 from tests.sim.trace import Trace
 
 if TYPE_CHECKING:
@@ -48,6 +52,8 @@ if TYPE_CHECKING:
 Script = Callable[["Simulation"], None]
 C = TypeVar("C", bound=Checker)
 REGISTRY = Registry.of([*BUILTIN_MACHINES, Fragile])
+OLD_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, Till])
+NEW_RELEASE = Registry.of([*BUILTIN_MACHINES, Fragile, NewTill])
 REST_TIMEOUTS = 10
 """So many election timeouts after healing there is a leader and everybody has caught up."""
 FOUNDING_S = 5.0
@@ -74,19 +80,34 @@ class Outcome:
 class Failure(AssertionError):
     """A run with a violation: what, how to replay it, and the last part of the trace."""
 
+    what: str
+    """The error, in one line."""
+    kind: str
+    """What stays the same when another run fails for the same reason."""
+    at_s: float
+    faults: tuple[Fault, ...]
+    """What the nemesis had done until then."""
+
 
 class Simulation:
     """Everything of one run."""
 
-    def __init__(self, options: Options, script: Script | None = None) -> None:
+    def __init__(
+        self,
+        options: Options,
+        script: Script | None = None,
+        onlookers: Sequence[type[Checker]] = (),
+    ) -> None:
         self.options = options
-        self.registry = REGISTRY
+        self.registry = OLD_RELEASE if options.upgrade_rate else REGISTRY
+        """The machines that the cluster is founded with."""
+        self.newest_registry = NEW_RELEASE if options.upgrade_rate else REGISTRY
         self.faults: set[int] = set()
         """Entries at which a machine has failed."""
         self.scheduler = Scheduler()
         self.trace = Trace(self.scheduler)
         self.network = Network(options, self.scheduler, self.trace, self.random("network"))
-        self.checks = Checks(self, CHECKERS)
+        self.checks = Checks(self, [*onlookers, *CHECKERS])
         self.ledger = self.checker(Ledger)
         self.safety = self.checker(StateMachineSafety)
         self.exactly_once = self.checker(ExactlyOnce)
@@ -210,7 +231,8 @@ class Simulation:
         """Run to the end. Raises Violation, or whatever the product raises."""
         for member in self.members.values():
             self.scheduler.after(self._world_rng.random() * 0.05, member.start)
-        for number in range(self.options.clients):
+        tenants = len(TENANTS) if self.options.policy_rate else 0
+        for number in range(self.options.clients + tenants):
             self.scheduler.after(self._world_rng.random() * 0.5, self.start_client, number)
         if self._script is not None:
             self._script(self)
@@ -235,6 +257,9 @@ class Simulation:
             member.strike = ""
             member.disk.calm()
             member.free_memory = 1 << 40
+            if self.options.upgrade_rate and not member.has_new_release:
+                member.install_release(is_new=True)
+                member.crash(power_cut=False)
             if not member.is_up:
                 member.start()
             member.resume()
@@ -258,6 +283,8 @@ class Simulation:
             # One may have led alone: then all others are sent the snapshot, and share the rate.
             patience_s = REST_TIMEOUTS * timeout_s + len(self.members) * TRANSFER_S
             self._within(patience_s, self._all_vote, "a change of members has not ended")
+        if self.options.upgrade_rate:
+            self._within(patience_s, self._is_upgraded, "the new version is not in force")
         for client in self.clients.values():
             client.application.probe()
         patience_s = REST_TIMEOUTS * timeout_s + 2 * self.options.session_timeout_s
@@ -300,6 +327,9 @@ class Simulation:
         is_over = not present.is_joint and leader.raft.commit_index >= present.index
         is_whole = not self.newcomers.is_awaited and present.voters == self.members.keys()
         return is_over and is_whole and all(one.is_known_to(leader) for one in self.up)
+
+    def _is_upgraded(self) -> bool:
+        return any(Till.type_name in member.multiplexer.levels for member in self.up)
 
     def _calls_ended(self) -> bool:
         return all(client.application.is_idle for client in self.clients.values())
@@ -347,22 +377,41 @@ class Simulation:
             self.trace.counts,
         )
 
+    def judge(self, tail: int = 60) -> Outcome:
+        """Run to the end. Raises Failure for whatever goes wrong."""
+        try:
+            with scaled(self.options), watched_nonces():
+                return self.run().outcome()
+        except Exception as error:
+            raise self._failure(error, tail) from error
+
+    def _failure(self, error: Exception, tail: int) -> Failure:
+        script = self._script
+        scripted = "" if script is None else f" with script {getattr(script, '__name__', script)}"
+        failure = Failure(
+            f"{type(error).__name__}: {error}\n"
+            f"--- options: {self.options.describe()}\n"
+            f"--- the last {tail} records, up to {self.scheduler.now:.6f} s\n"
+            f"{self.trace.last(tail)}\n"
+            f"--- replay: {self.options.replay()}{scripted}"
+        )
+        failure.what = str(failure).splitlines()[0].removeprefix("Violation: ")
+        failure.kind = _kind_of(error)
+        failure.at_s, failure.faults = self.scheduler.now, tuple(self.nemesis.struck)
+        return failure
+
+
+def _kind_of(error: Exception) -> str:
+    """A violation's words up to its first number; for any other error, where it was raised."""
+    if isinstance(error, Violation):
+        return re.split(r"[\d\n]", str(error))[0]
+    place = traceback.extract_tb(error.__traceback__)[-1]
+    return f"{type(error).__name__} in {place.name}, line {place.lineno}"
+
 
 def simulate(options: Options, script: Script | None = None, *, tail: int = 60) -> Outcome:
     """Run to the end. Raises Failure, with the line that replays it, for whatever goes wrong."""
-    simulation = Simulation(options, script)
-    try:
-        with scaled(options), watched_nonces():
-            return simulation.run().outcome()
-    except Exception as error:
-        scripted = "" if script is None else f" with script {getattr(script, '__name__', script)}"
-        raise Failure(
-            f"{type(error).__name__}: {error}\n"
-            f"--- options: {options.describe()}\n"
-            f"--- the last {tail} records, up to {simulation.scheduler.now:.6f} s\n"
-            f"{simulation.trace.last(tail)}\n"
-            f"--- replay: make sim SEED={options.seed} WITH={options.changes}{scripted}"
-        ) from error
+    return Simulation(options, script).judge(tail)
 
 
 @functools.cache

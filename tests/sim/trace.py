@@ -13,14 +13,24 @@ from typing import Any
 
 from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import FolkmootError
-from folkmoot.core.replica.member_frames import FORWARD, decode_consensus, decode_forward
+from folkmoot.core.replica.member_frames import (
+    FORWARD,
+    INFO,
+    SHORTAGE,
+    TRANSFER,
+    decode_consensus,
+    decode_forward,
+)
 from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
+from folkmoot.core.state.policy import QUOTAS
 from folkmoot.transport.frame import FRAME_HEADER, FrameReader
 from tests.core.raft.notation import show
 from tests.sim.scheduler import Scheduler
+from tests.tables import TABLES
 
 TAIL = 400
 _CHUNK = 1024
+_OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer"}
 
 SOMETIMES = (
     "elections",
@@ -122,6 +132,22 @@ SOMETIMES = (
     "machines not saved",
     "machines mended",
     "known faults heeded",
+    "transactions done",
+    "transactions refused",
+    "upgrades",
+    "rollbacks",
+    "versions raised amid faults",
+    "old releases that refused the log",
+    "new commands refused",
+    "new commands done",
+    "changes of the policy",
+    "policies restored",
+    "uses allowed by a rule",
+    "commands denied",
+    "reads denied",
+    "sessions revoked",
+    *(f"over the quota: {what}" for what in QUOTAS),
+    *(f"commands ok: {kind}" for kind in TABLES),
 )
 """What a long run must have seen at least once, each of it."""
 
@@ -194,6 +220,8 @@ def _show_frame(frame_type: int, body: bytes) -> str:
         return f"forward {' '.join(kinds)}"
     if is_snapshot(frame_type):
         return str(decode_snapshot(frame_type, body))
+    if frame_type > FORWARD:
+        return f"{_OF_MEMBERS.get(frame_type, frame_type)}({len(body)})"
     if frame_type < 32:
         return f"{FrameType(frame_type).name}({len(body)})"
     if FRAME_HEADER.size + len(body) > 1 << 16:

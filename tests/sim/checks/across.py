@@ -10,6 +10,7 @@ import attrs
 from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.policy import LOCAL
 from tests.sim.across import EITHER, SOLD
 from tests.sim.checks import Checker, Step
 
@@ -81,7 +82,7 @@ class SoldTogether(Checker):
 
     def step(self, step: Step) -> None:
         def ask(name: str, kind: str, question: str) -> Any:
-            return step.multiplexer.query(0, [[name, kind, 1, {}], question, []])
+            return step.multiplexer.query(0, [[name, kind, 1, {}], question, []], LOCAL)
 
         sold = ask(SOLD, "counter", "get")
         names = ask(f"{SOLD} names", "map", "size")

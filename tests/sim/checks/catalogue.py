@@ -28,7 +28,9 @@ from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.limits import EverythingBounded
 from tests.sim.checks.members import OnlyMembersSpeak
 from tests.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
+from tests.sim.checks.policy import QuotasHold, RulesDecide
 from tests.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
+from tests.sim.checks.releases import OneVersionAtATime
 from tests.sim.checks.replicas import OneDigest, SameAnswers
 from tests.sim.checks.serving import ServedSoon
 from tests.sim.checks.sessions import (
@@ -82,4 +84,7 @@ CHECKERS: list[type[Checker]] = [
     OnlyWhatIsListed,
     DiskBounded,
     RotationEnds,
+    RulesDecide,
+    QuotasHold,
+    OneVersionAtATime,
 ]

@@ -7,16 +7,18 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.errors import Overloaded
 from folkmoot.core.raft import Role
 from folkmoot.core.session.events import Event
 from folkmoot.core.types import Consistency
 from tests.sim.checks import Checker, Done, Step
+from tests.sim.tenants import MAPS
 
 if TYPE_CHECKING:
     from tests.sim.application import Ask, Call
     from tests.sim.client import SimClient
     from tests.sim.member import Member
+
+READ_MAPS = ("map", *MAPS)
 
 
 @attrs.define(eq=False, slots=False)
@@ -35,7 +37,7 @@ class ReadsSeeTheirPast(Checker):
         ask.floor = self.seen.get(client.name, 0) if sequential else self.completed
 
     def read(self, client: SimClient, ask: Ask) -> None:
-        if isinstance(ask.error, Overloaded):
+        if ask.was_refused:
             return
         self.world.trace.count(f"{ask.consistency.value} reads")
         if ask.index < ask.floor:
@@ -88,12 +90,12 @@ class ReadsAreTrue(Checker):
         of = self.names.get(done.resource, "")
         if name == "add" and done.kind in ("counter", ""):  # "": collected in the same batch
             self._set(done.index, of, "", done.value[0])
-        elif of == "map" and (name == "set" or (name == "create" and done.value is not None)):
+        elif of in READ_MAPS and (name == "set" or (name == "create" and done.value is not None)):
             self._set(done.index, of, args[0], args[1])
         elif of == "map" and name == "set_many":
             for key, value in args[0].items():
                 self._set(done.index, of, key, value)
-        elif of == "map" and name == "delete":
+        elif of in READ_MAPS and name == "delete":
             self._set(done.index, of, args[0], None)
 
     def _set(self, index: int, resource: str, key: str, value: Any) -> None:
@@ -102,7 +104,7 @@ class ReadsAreTrue(Checker):
         values.append(value)
 
     def read(self, client: SimClient, ask: Ask) -> None:
-        if isinstance(ask.error, Overloaded):
+        if ask.was_refused:
             return
         key = ask.args[0] if ask.args else ""
         indexes, values = self.histories.get((ask.target.name, key), ([], []))

@@ -44,7 +44,7 @@ class OneDigest(Checker):
     def rested(self, member: Member) -> None:
         """What the files would be restored to is what was frozen as well."""
         store = member.disk.store
-        registry, limits = self.world.registry, member.config.limits
+        registry, limits = self.world.newest_registry, member.config.limits
         index, source = store.compaction.index, store.snapshot.read_back()
         state = end_of(Multiplexer.restoring(registry, limits, source))
         if (state.index, state.digest()) != (index, self.digests[index]):

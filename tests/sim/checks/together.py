@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from folkmoot.core.state.policy import LOCAL
 from tests.sim.checks import Checker, Step
 
 
@@ -13,7 +14,7 @@ class AllOrNone(Checker):
 
     def step(self, step: Step) -> None:
         left, right = (
-            step.multiplexer.query(0, [[name, "counter", 1, {}], "get", []])
+            step.multiplexer.query(0, [[name, "counter", 1, {}], "get", []], LOCAL)
             for name in ("left", "right")
         )
         if left != right:

@@ -1,0 +1,151 @@
+"""Many seeds, on all cores, and what came of them. A failing seed is noted, and the rest go on."""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator
+from concurrent.futures import Future, ProcessPoolExecutor
+from contextlib import AbstractContextManager, nullcontext
+from multiprocessing import get_context
+from typing import NoReturn
+
+import attrs
+
+from tests.sim.options import Options
+from tests.sim.simulation import Failure, Outcome, simulate
+from tests.sim.trace import SOMETIMES
+
+LONG_RUN = 300
+"""From so many seeds on, each counter must have counted."""
+REPEAT_EACH = 100
+"""One seed in so many is run again, in a new process in which strings hash differently."""
+CPU_S_MAX = 300
+"""A run that takes longer is in an endless loop: the usual one takes a second or two."""
+_AHEAD = 4
+"""Runs handed out per process, so that none idles while a long one is waited for."""
+_SHOWN = ("elections", "crashes", "partitions", "entries committed", "snapshots installed")
+
+
+@attrs.define
+class Result:
+    """What came of one seed."""
+
+    options: Options
+    outcome: Outcome | None = None
+    problem: str = ""
+    was_repeated: bool = False
+    cpu_s: float = 0.0
+
+
+def with_bug(name: str) -> AbstractContextManager[None]:
+    """Run a block with a planted bug, if one is named."""
+    if not name:
+        return nullcontext()
+    from tests.sim import hunt, planted  # noqa: F401 - `hunt` loads all lists of them
+
+    return planted.planted(name)
+
+
+def run_all(runs: Iterable[Options], jobs: int, bug: str = "") -> Iterator[Result]:
+    """Yield results in order: wherever this is stopped, all seeds up to there are done."""
+    with ProcessPoolExecutor(jobs, get_context("spawn"), _prepare_process) as processes:
+        under_way: deque[Future[Result]] = deque()
+        for options in runs:
+            under_way.append(processes.submit(_run, options, bug))
+            if len(under_way) >= _AHEAD * jobs:
+                yield under_way.popleft().result()
+        yield from (one.result() for one in under_way)
+
+
+def _prepare_process() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends the campaign
+    signal.signal(signal.SIGVTALRM, _give_up)
+    # Most of what a run makes lives until its end: garbage is collected between runs.
+    gc.freeze()
+    gc.set_threshold(500_000)
+
+
+def _give_up(*_: object) -> NoReturn:
+    raise TimeoutError(f"the run has not ended after {CPU_S_MAX} s of CPU time")
+
+
+def _run(options: Options, bug: str) -> Result:
+    result, begun = Result(options), time.process_time()
+    signal.setitimer(signal.ITIMER_VIRTUAL, CPU_S_MAX)
+    try:
+        with with_bug(bug):
+            result.outcome = simulate(options, tail=1)
+    except Failure as failure:
+        result.problem = failure.what
+    if result.outcome is not None and not bug and options.seed % REPEAT_EACH == 0:
+        result.was_repeated, result.problem = True, repeat(result.outcome)
+    gc.collect()
+    result.cpu_s = time.process_time() - begun
+    return result
+
+
+def repeat(outcome: Outcome) -> str:
+    """Run again under another hash seed; say what is wrong, if anything."""
+    hash_seed = str((outcome.options.seed + 1) % (1 << 32))
+    again = subprocess.run(
+        [sys.executable, "-m", "tests.sim", "--shrink=0", "--options", outcome.options.describe()],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    return (
+        "" if outcome.digest in again.stdout else f"another trace with PYTHONHASHSEED={hash_seed}"
+    )
+
+
+@attrs.define
+class Tally:
+    """The sum of many results."""
+
+    first: int
+    seeds: int = 0
+    repeated: int = 0
+    events: int = 0
+    simulated_s: float = 0.0
+    cpu_s: float = 0.0
+    counts: Counter[str] = attrs.field(factory=Counter)
+    failed: list[Result] = attrs.field(factory=list)
+
+    def add(self, result: Result) -> None:
+        """Count one more."""
+        self.seeds += 1
+        self.repeated += result.was_repeated
+        self.cpu_s += result.cpu_s
+        if result.problem:
+            self.failed.append(result)
+        if result.outcome is not None:
+            self.events += result.outcome.events
+            self.simulated_s += result.outcome.simulated_s
+            self.counts.update(result.outcome.counts)
+
+    @property
+    def never(self) -> list[str]:
+        """What should happen sometimes, and has not."""
+        return [name for name in SOMETIMES if not self.counts[name]]
+
+    def table(self, elapsed_s: float, jobs: int) -> str:
+        """The summary, in Markdown."""
+        rows = {
+            "seeds": f"{self.seeds:,}, from {self.first} (next: `FIRST={self.first + self.seeds}`)",
+            "failed": f"{len(self.failed)}",
+            "repeated under another hash seed": f"{self.repeated}",
+            "simulated": f"{self.simulated_s / 3600:.2f} cluster-hours, {self.events:,} events",
+            **{name: f"{self.counts[name]:,}" for name in _SHOWN},
+            '"sometimes" counters hit': f"{len(SOMETIMES) - len(self.never)} of {len(SOMETIMES)}",
+            "seeds a second": f"{self.seeds / elapsed_s:.2f} with `JOBS={jobs}`",
+            "CPU time a seed": f"{self.cpu_s / max(self.seeds, 1):.2f} s",
+        }
+        lines = [f"| {name} | {value} |" for name, value in rows.items()]
+        return "\n".join(["| simulation | |", "|---|---|", *lines])

@@ -1,0 +1,64 @@
+"""Upgrades. That servers of both releases have the same state is checked in `replicas.py`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+
+from folkmoot.core.batch import Batch
+from folkmoot.core.errors import BadCommand
+from folkmoot.core.raft.membership import from_batch
+from folkmoot.core.types import NodeId
+from tests.sim.checks import Checker, Step
+
+if TYPE_CHECKING:
+    from tests.sim.application import Call
+    from tests.sim.client import SimClient
+    from tests.sim.member import Member
+
+
+@attrs.define(eq=False, slots=False)
+class OneVersionAtATime(Checker):
+    rule = (
+        "a version is in force from one entry on, for good, and only once all members have run it"
+    )
+    version: int = 1
+    upgraded: set[NodeId] = attrs.field(factory=set)
+
+    def booted(self, member: Member, batches: list[Batch]) -> None:
+        if member.has_new_release:
+            self.upgraded.add(member.node_id)
+
+    def step(self, step: Step) -> None:
+        version, index = step.multiplexer.levels.get("till", 1), step.batch.last_index
+        if version < self.version:
+            self.fail(f"the version falls to {version} at {index}")
+        if version > self.version:
+            self.world.trace.count("versions raised amid faults", not self.world.is_healing)
+            if behind := sorted(from_batch(step.batch).members.keys() - self.upgraded):
+                self.fail(f"the version rises at {index}, and servers {behind} have never run it")
+        self.version = version
+        for done in step.done:
+            if done.operation[1] == "sell" and done.value != version:
+                self.fail(f"under version {version}: {done}")
+            if done.operation[1] == "refund":
+                self._check_majority(done.index)
+
+    def _check_majority(self, index: int) -> None:
+        """Of three servers, at most one stops at a new command. For five that is not promised: a
+        server that has just started may have heard the leader alone.
+        """
+        options = self.world.options
+        if options.nodes == 3 and not options.member_rate and len(self.upgraded) < 2:
+            self.fail(f"a majority will stop at the new command in entry {index}")
+
+    def answered(self, client: SimClient, call: Call) -> None:
+        if call.target.type_name != "till":
+            return
+        is_refused = isinstance(call.error, BadCommand)
+        if call.name == "refund":
+            self.world.trace.count("new commands refused", is_refused)
+            self.world.trace.count("new commands done", call.error is None)
+        elif is_refused:
+            self.fail(f"a command that both releases have was refused: {call.error}")
