@@ -1,4 +1,4 @@
-"""The checks of access rules, quotas and upgrades can fail: each catches a product that is broken."""
+"""The checks of access rules, quotas and upgrades can fail: each catches a broken product."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ BUGS = {
         "RulesDecide",
     ),
     "the policy is not restored": (POLICY, Policy, "of", lambda data: Policy(), "OneDigest"),
-    "revoked locks pass on at once": (POLICY, SessionTable, "over_at", lambda *_: 0, "Believers"),
+    "revoked locks pass on at once": (POLICY, SessionTable, "over_at", lambda *_: 0, "KeptWhile"),
     "revoked locks stay": (POLICY, SessionTable, "over_at", lambda *_: 1 << 60, "NothingOwned"),
     "watches are not counted": (POLICY, Quotas, "_watches", lambda *_: [], "QuotasHold"),
     "bytes are not counted": (POLICY, Quotas, "_check_bytes", lambda *_: None, "QuotasHold"),

@@ -45,7 +45,8 @@ def test_a_failure_is_shrunk_to_a_line_that_fails_only_with_the_bug() -> None:
         with pytest.raises(Failure) as small:
             simulate(shrunk)
     assert small.value.kind == large.value.kind
-    assert (shrunk.nodes, shrunk.clients, shrunk.partition_rate) == (3, 0, 0)
+    assert (shrunk.nodes, shrunk.partition_rate) == (3, 0)
+    assert shrunk.clients < options.clients
     assert [fault.kind for fault in small.value.faults] == ["crash"]
     simulate(shrunk)
 

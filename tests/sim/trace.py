@@ -180,8 +180,9 @@ class Trace:
 
     def digest(self) -> str:
         """The SHA-256 of everything so far."""
-        self._flush()
-        return self._hash.hexdigest()
+        whole = self._hash.copy()
+        whole.update(repr(self._chunk).encode())
+        return whole.hexdigest()
 
     def last(self, lines: int) -> str:
         """The last part, for people."""

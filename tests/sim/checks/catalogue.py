@@ -28,7 +28,7 @@ from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.limits import EverythingBounded
 from tests.sim.checks.members import OnlyMembersSpeak
 from tests.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
-from tests.sim.checks.policy import QuotasHold, RulesDecide
+from tests.sim.checks.policy import KeptWhileCountedOn, QuotasHold, RulesDecide
 from tests.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
 from tests.sim.checks.releases import OneVersionAtATime
 from tests.sim.checks.replicas import OneDigest, SameAnswers
@@ -85,6 +85,7 @@ CHECKERS: list[type[Checker]] = [
     DiskBounded,
     RotationEnds,
     RulesDecide,
+    KeptWhileCountedOn,
     QuotasHold,
     OneVersionAtATime,
 ]

@@ -11,6 +11,7 @@ import attrs
 
 from folkmoot.core.errors import FolkmootError, LimitExceeded, PermissionDenied
 from folkmoot.core.session.events import Event
+from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.sim.checks import Checker, Done, Step
 from tests.sim.tenants import ALL_TENANTS, AMOUNTS, MAPS, OPERATOR, TENANTS
@@ -102,6 +103,28 @@ class RulesDecide(Checker):
 
     def _position(self, index: int) -> int:
         return bisect_right(self.history, index, key=lambda rules: rules.index) - 1
+
+
+@attrs.define(eq=False, slots=False)
+class KeptWhileCountedOn(Checker):
+    rule = (
+        "what a revoked session held passes on only when a client that is cut off has given it up"
+    )
+    counted_on: dict[int, float] = attrs.field(factory=dict)
+    """Revoked session -> the true time up to which its client would count on it, if not told."""
+
+    def step(self, step: Step) -> None:
+        if not self.world.options.policy_rate or self.world.options.clock_spread:
+            return
+        revoked = {one.session_id for one in step.applied.ended if one.reason == REVOKED}
+        for client in self.world.clients.values():
+            session = client.core.session
+            if session.id in revoked and session.owns:
+                self.counted_on[session.id] = client.clock.true(client.core.local_deadline)
+        for session_id in sorted(self.counted_on.keys() - step.multiplexer.sessions.leaving.keys()):
+            early_s = self.counted_on.pop(session_id) - self.world.scheduler.now
+            if early_s > 0:
+                self.fail(f"what session {session_id} held is free {early_s:.3f} s too early")
 
 
 @attrs.define(eq=False, slots=False)
