@@ -39,7 +39,7 @@ class OneVersionAtATime(Checker):
             if behind := sorted(from_batch(step.batch).members.keys() - self.upgraded):
                 self.fail(f"the version rises at {index}, and servers {behind} have never run it")
         self.version = version
-        for done in step.done:
+        for done in (one for one in step.done if one.kind == "till"):
             if done.operation[1] == "sell" and done.value != version:
                 self.fail(f"under version {version}: {done}")
             if done.operation[1] == "refund":
