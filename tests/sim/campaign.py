@@ -17,6 +17,7 @@ from typing import NoReturn
 
 import attrs
 
+from tests.sim.hunt import planted  # type: ignore[attr-defined]
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, Outcome, simulate
 from tests.sim.trace import SOMETIMES
@@ -45,11 +46,7 @@ class Result:
 
 def with_bug(name: str) -> AbstractContextManager[None]:
     """Run a block with a planted bug, if one is named."""
-    if not name:
-        return nullcontext()
-    from tests.sim import hunt, planted  # noqa: F401 - `hunt` loads all lists of them
-
-    return planted.planted(name)
+    return planted(name) if name else nullcontext()
 
 
 def run_all(runs: Iterable[Options], jobs: int, bug: str = "") -> Iterator[Result]:
