@@ -40,6 +40,10 @@ class MemberTypes:
         self._known: dict[NodeId, Mapping[str, int]] = {}
         self._called: dict[NodeId, Calls] = {}
         self._away: set[NodeId] = set()
+        self._linked: dict[NodeId, tuple[Mapping[str, int], Calls | None]] = {}
+        """What was said on each link that is up. It is said only once, and a link may outlast a
+        configuration without its member: a removal that is rolled back, or an old entry.
+        """
         self.differing: set[tuple[str, str]] = set()
         """The commands (type, name) that some member lacks, or has otherwise. Mostly there are
         none, and then `check_call` need not be asked.
@@ -52,6 +56,8 @@ class MemberTypes:
             for node_id in known.keys() - set(others):
                 del known[node_id]
         self._away.intersection_update(others)
+        for node_id in sorted((self._linked.keys() & others) - self._known.keys()):
+            self.heard(node_id, *self._linked[node_id])
         self._compare()
 
     def heard(
@@ -62,6 +68,7 @@ class MemberTypes:
         One that tells none is an earlier release, and might know all.
         """
         self._away.discard(node_id)
+        self._linked[node_id] = versions, calls
         if versions:
             self._known[node_id] = versions
         if calls:
@@ -92,6 +99,7 @@ class MemberTypes:
     def left(self, node_id: NodeId) -> None:
         """Note that a member is away: it may know more when it comes back."""
         self._away.add(node_id)
+        self._linked.pop(node_id, None)
 
     def check(self, type_name: str, version: int) -> None:
         """Raise BadCommand where a member is known not to know a type, or that version of it."""

@@ -216,6 +216,16 @@ def test_members_that_were_never_heard_may_complete_a_majority_that_lacks_a_type
     assert doubts([new], log.mux, members) == {}
 
 
+def test_a_member_whose_removal_is_rolled_back_is_known_as_before() -> None:
+    """Reproduces a version that never came into force: the link stayed, so no WELCOME came."""
+    members = MemberTypes()
+    members.follow([NodeId(2)])
+    members.heard(NodeId(2), {"map": 2})
+    members.follow([])
+    members.follow([NodeId(2)])
+    assert members.known_by_all({"map": 2}) == {"map": 2}
+
+
 def test_limits_are_those_of_the_cluster_for_what_is_restored_too() -> None:
     log, client = world()
     client.do(MAP, "set", "k", b"")
