@@ -17,7 +17,7 @@ from typing import NoReturn
 
 import attrs
 
-from tests.sim.hunt import planted  # type: ignore[attr-defined]
+from tests.planted import planted
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, Outcome, simulate
 from tests.sim.trace import SOMETIMES
