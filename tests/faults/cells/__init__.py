@@ -1,0 +1,1 @@
+"""Real servers and clients under real faults: `make faults`. See docs/internals/faults.md."""
