@@ -11,16 +11,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any, Generic, TypeVar, Unpack
 
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import ConditionFailed, UsageError
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
-from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
 from folkmoot.primitives.map_machine import MINE, NOBODY
 from folkmoot.primitives.map_types import Entry
 from folkmoot.primitives.map_watch import MapChange
-from folkmoot.primitives.tree_machine import TreeMachine
+from folkmoot.primitives.tree_machine import NO_PARENT_ENDING, TreeMachine
 
 V = TypeVar("V")
 
@@ -60,16 +60,33 @@ class Tree(Mapped[V], Generic[V]):
         their value; and where its parent is owned.
         """
         data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
-        names = path.split("/")
-        if parents:
-            self._client.check_alone(f"create(parents=True) of {self!r}")
-        for depth in range(2, len(names)) if parents else ():
-            above = "/".join(names[:depth])
-            await self._write(TreeMachine.grow, above, self._nothing(data), NOBODY, **options)
         owner = MINE if owned else NOBODY
-        revision = await self._write(TreeMachine.grow, path, data, owner, **options)
+        if parents:
+            revision = await self._grow_with_parents(path, data, owner, options)
+        else:
+            revision = await self._write(TreeMachine.grow, path, data, owner, **options)
         self._revision = max(self._revision, revision or 0)
         return revision is not None
+
+    async def _grow_with_parents(
+        self, path: str, data: bytes, owner: int, options: WriteOptions
+    ) -> int | None:
+        """Make each node from the top down, and start over if a client deletes one meanwhile."""
+        self._client.check_alone(f"create(parents=True) of {self!r}")
+        budget, names = Budget(options.get("timeout")), path.split("/")
+
+        async def grow(node: str, value: bytes, owned_by: int) -> int | None:
+            rest: WriteOptions = {**options, "timeout": budget.seconds()}
+            return await self._write(TreeMachine.grow, node, value, owned_by, **rest)
+
+        while True:
+            try:
+                for depth in range(2, len(names)):
+                    await grow("/".join(names[:depth]), self._nothing(data), NOBODY)
+                return await grow(path, data, owner)
+            except ConditionFailed as error:
+                if not str(error).endswith(NO_PARENT_ENDING):
+                    raise
 
     def _nothing(self, data: bytes) -> bytes:
         """Return None as it is written; `data` where values of this type cannot be None."""

@@ -30,6 +30,8 @@ from folkmoot.primitives.map_machine import (
 
 LOOKED_MAX = 10_000
 """Names that one page looks at: children, and what is below nodes that are not there."""
+NO_PARENT_ENDING = " first"
+"""By this the proxy knows that `grow` missed a parent. No path can imitate a message's end."""
 
 
 class TreeMachine(MapMachine):
@@ -50,7 +52,7 @@ class TreeMachine(MapMachine):
         """Make a node, whose parent is there and owned by nobody."""
         parent = path.rpartition("/")[0]
         if parent and parent not in self._values:
-            raise ConditionFailed(f"{path!r} has no parent: make {parent!r} first")
+            raise ConditionFailed(f"{path!r} has no parent: make {parent!r}{NO_PARENT_ENDING}")
         if parent in self._owners:
             raise ConditionFailed(f"{parent!r} goes with a session, so it can have no children")
         if path in self._values:
