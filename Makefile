@@ -25,7 +25,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 .PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
 
 help: ## list these targets
-	@awk -F ': .*## ' '/^[a-z]+:.*## / { printf "  make %-8s %s\n", $$1, $$2 }' Makefile
+	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
 
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
@@ -49,6 +49,15 @@ bench: $(STAMP) ## measure, beside the peers that are installed; then as the sta
 	$(BIN)/python -m benchmarks.sizes $(if $(SIZES),--sizes $(SIZES))
 	$(BIN)/python -m benchmarks.compaction $(COMPACTION)
 	$(BIN)/python -m benchmarks.capacity
+
+.PHONY: faults faults-all
+faults: $(STAMP) ## real processes under real faults: FAULT=power-cut, PRIMITIVE=lock, ROUNDS=n
+	$(BIN)/python -m tests.faults.cells $(if $(FAULT),--fault $(FAULT)) $(if $(SEED),--seed $(SEED)) \
+		$(if $(PRIMITIVE),--primitive $(PRIMITIVE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
+
+faults-all: FAULT = each
+faults-all: ROUNDS = 5
+faults-all: faults ## the same with every fault, five times each
 
 soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
 	$(BIN)/python -m benchmarks.soak $(ARGS)

@@ -137,6 +137,7 @@ nav:
           - internals/wire.md
           - internals/performance.md
           - internals/simulation.md
+          - internals/faults.md
           - internals/adding.md
           - internals/known-bugs.md
       - Decisions: decisions/README.md

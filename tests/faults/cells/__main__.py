@@ -16,7 +16,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.faults.cells.faults import FAULTS, MIXED, sequence_of
+from tests.faults.cells.faults import FAULTS, MIXED, QUICK, sequence_of
 from tests.faults.cells.plan import Plan, Result
 from tests.faults.cells.system import ISOLATED, CellFailed, run
 from tests.faults.cells.workloads import PRIMITIVES
@@ -43,7 +43,7 @@ def is_available(need: str) -> bool:
 
 
 def run_cell(fault: str, primitive: str, options: argparse.Namespace) -> Result:
-    sequence = sequence_of(fault, options.rounds)
+    sequence = sequence_of(fault, options.rounds, options.seed)
     needs = ["hosts", *(need for name in sequence for need in FAULTS[name].needs)]
     for need in needs:
         if not is_available(need):
@@ -104,17 +104,15 @@ def print_table(results: dict[str, Result]) -> None:
         rows.append([name, verdict(result), *numbers, recovery])
     print("".join(f"| {' | '.join(row)} |\n" for row in rows))
     if times := sorted(one for result in results.values() for one in result.recoveries_s):
-        print(
-            f"Leader loss to next write, {len(times)} samples: median "
-            f"{statistics.median(times):.2f} s, p99 {times[math.ceil(len(times) * 0.99) - 1]:.2f} s."
-        )
+        median, p99 = statistics.median(times), times[math.ceil(len(times) * 0.99) - 1]
+        print(f"Leader loss to next write: median {median:.2f} s, p99 {p99:.2f} s of {len(times)}.")
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.cells", description=__doc__)
-    faults, primitives = [*FAULTS, MIXED], ["all", "each", *PRIMITIVES]
+    faults, primitives = ["each", *FAULTS, MIXED], ["all", "each", *PRIMITIVES]
     add = parser.add_argument
-    add("--fault", nargs="+", choices=faults, default=faults)
+    add("--fault", nargs="+", choices=faults, default=QUICK)
     add("--primitive", choices=primitives, default="all", help="all in one cell, or a cell each")
     add("--rounds", type=int, default=2, help="how often a cell's fault strikes")
     add("--seed", type=int, default=random.randrange(1_000_000), help="of choices, not of timing")
@@ -130,7 +128,7 @@ def main() -> int:
     options, began = parse_options(), time.monotonic()
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # often missing from an ordinary user's
     results = {}
-    for fault in options.fault:
+    for fault in [*FAULTS, MIXED] if "each" in options.fault else options.fault:
         for primitive in PRIMITIVES if options.primitive == "each" else [options.primitive]:
             name = f"{primitive} × {fault}"
             print(f"[{time.monotonic() - began:4.0f} s] {name}", file=sys.stderr)

@@ -32,8 +32,7 @@ class Cell:
         self.plan = Plan.load(directory)
         self.bed = Testbed(directory, self.plan)
         self.result = Result()
-        self.sequence = sequence_of(self.plan.fault, self.plan.rounds)
-        self.bed.random.shuffle(self.sequence)
+        self.sequence = sequence_of(self.plan.fault, self.plan.rounds, self.plan.seed)
         self.stage = "at the start"
 
     def run(self) -> Result:

@@ -9,6 +9,8 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
+from itertools import cycle, islice
+from random import Random
 from typing import Literal
 
 import attrs
@@ -156,7 +158,7 @@ def disk_full(bed: Testbed, servers: list[Server]) -> Iterator[None]:
         return victim.has_ended()
 
     wait_until(f"{victim.name} stops on its full disk", has_run_out, limit_s=60)
-    victim.expect_end(ExitCode.STORAGE)
+    victim.expect_end(ExitCode.STORAGE, saying="No space left")
     yield
     victim.disk.make_room()
     victim.start()
@@ -214,22 +216,42 @@ def rolling_restart(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     yield
 
 
+def _join(bed: Testbed, *options: str) -> Server:
+    addresses = ",".join(bed.addresses())
+    newcomer = bed.add_server()
+    newcomer.command += [f"--address={newcomer.addresses}", f"--join={addresses}", *options]
+    newcomer.start()
+    return newcomer
+
+
+def _expect_removal(bed: Testbed, server: Server) -> None:
+    server.expect_end(ExitCode.CANNOT_START, saying="removed")
+    bed.servers.remove(server)
+
+
 def membership(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     """A new server takes the victim's place: in one joint step, or by joining before a removal."""
-    victim, addresses = servers[0], ",".join(bed.addresses())
-    node_id = victim.status()["node_id"]
-    newcomer = bed.add_server()
-    newcomer.command += [f"--address={newcomer.addresses}", f"--join={addresses}"]
+    node_id = servers[0].status()["node_id"]
     if bed.random.random() < 0.5:
-        newcomer.command.append(f"--replaces={node_id}")
-        newcomer.start()
+        _join(bed, f"--replaces={node_id}")
     else:
-        newcomer.start()
+        newcomer = _join(bed)
         bed.wait_healthy()
-        run(*FOLKMOOT, f"--url=folkmoot://{addresses}", "member", "remove", node_id)
-    victim.expect_end(ExitCode.CANNOT_START)
-    bed.servers.remove(victim)
+        run(*FOLKMOOT, f"--url=folkmoot://{newcomer.client_address}", "member", "remove", node_id)
+    _expect_removal(bed, servers[0])
     yield
+
+
+def membership_and_kill(bed: Testbed, servers: list[Server]) -> Iterator[None]:
+    """The victim is killed as soon as it hears that another server is being replaced."""
+    victim, replaced = servers[:2]
+    before = victim.status()["configuration"]["index"]
+    _join(bed, f"--replaces={replaced.status()['node_id']}")
+    wait_until("the change begins", lambda: victim.status()["configuration"]["index"] > before)
+    _kill([victim])
+    _expect_removal(bed, replaced)
+    yield
+    victim.start()
 
 
 def isolate_client(bed: Testbed, servers: list[Server]) -> Iterator[None]:
@@ -276,6 +298,7 @@ FAULTS = {
     "power-cut": Fault(power_cut, ("disks",), "none"),
     "rolling-restart": Fault(rolling_restart),
     "membership": Fault(membership),
+    "membership-and-kill": Fault(membership_and_kill),
     "isolate-client": Fault(isolate_client, ("firewall",), "all but the first"),
     "kill-client": Fault(kill_client, serves="all but the first"),
 }
@@ -284,8 +307,18 @@ SECOND_FAULTS = "kill", "pause", "partition-one", "partition-halves", "partition
 """In a mixed cell, one of these strikes while each fault lasts."""
 
 
-def sequence_of(name: str, rounds: int) -> list[str]:
-    """Return the faults of a cell. A mixed one has each fault once for every five rounds."""
-    if name == MIXED:
-        return [one for one in FAULTS if one != "none"] * max(1, rounds // 5)
-    return [name] * rounds
+QUICK = (
+    *("kill", "kill-all", "pause", "partition-halves", "partition-bridge", "partition-one-way"),
+    *("half-open", "clock-rate", "disk-full", "slow-disk", "failed-fsync", "power-cut"),
+    *("membership", "isolate-client", MIXED),
+)
+"""The cells of `make faults`."""
+
+
+def sequence_of(name: str, rounds: int, seed: int) -> list[str]:
+    """Return a cell's faults in order. A mixed one has five a round, and all before any twice."""
+    if name != MIXED:
+        return [name] * rounds
+    names = [one for one in FAULTS if one != "none"]
+    Random(seed).shuffle(names)
+    return list(islice(cycle(names), 5 * rounds))

@@ -29,9 +29,9 @@ HISTORY = "history.ndjson"
 RESERVE_BYTES = 4 << 20
 SETTINGS = (
     # Small, so that faults meet new segments, compactions and snapshot transfers.
-    "storage.segment_bytes=65536",
-    "storage.compaction_log_bytes=65536",
-    "storage.log_keep_bytes=65536",
+    "storage.segment_bytes=16384",
+    "storage.compaction_log_bytes=16384",
+    "storage.log_keep_bytes=16384",
     f"storage.reserve_bytes={RESERVE_BYTES}",
 )
 
@@ -58,20 +58,22 @@ class Program(Host):
                 stdout=log,
                 stderr=log,
                 env=inherited | self.environment,
+                start_new_session=True,  # Linux shares a busy CPU out by session
             )
         self.should_run = True
 
     def has_ended(self) -> bool:
         return self.process.poll() is not None
 
-    def expect_end(self, status: int) -> None:
+    def expect_end(self, status: int, saying: str = "") -> None:
         wait_until(f"{self.name} ends", self.has_ended)
-        if self.process.returncode != status:
+        if self.process.returncode != status or saying not in self.last_words():
             raise CellFailed(self.last_words())
         self.should_run = False
 
     def last_words(self) -> str:
-        last_line = self.log.read_text().strip().rpartition("\n")[2]
+        text = self.log.read_text().rstrip("\n +-")  # the frame around an exception group
+        last_line = text.rpartition("\n")[2].lstrip(" |")
         return f"{self.name} {ending(self.process.returncode)}: {last_line}"
 
 
@@ -92,7 +94,7 @@ class Server(Program):
 
     def try_status(self) -> dict[str, Any] | None:
         try:
-            return anyio.run(lambda: ask(self.client_address, "status", timeout_s=1))
+            return dict(anyio.run(lambda: ask(self.client_address, "status", timeout_s=1)))
         except folkmoot.Unavailable:
             return None
 

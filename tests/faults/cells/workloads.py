@@ -147,7 +147,11 @@ async def do_job(user: User, queue: folkmoot.Queue[str]) -> None:
     async with queue.take(timeout=WAIT_S) as task:
         await anyio.sleep(user.random.uniform(0, 0.1))
         user.notes.add("worked", value=task.value)
-    user.notes.add("once", of=queue.name, value=(task.value, task.attempt))
+        if user.random.random() < 0.5:
+            # Unlike the end of the body, a transaction says whether the job was acknowledged.
+            async with user.cluster.transaction() as transaction:
+                transaction.do(task.release)
+            user.notes.add("once", of=queue.name, value=task.value)
 
 
 async def drain(user: User, queue: folkmoot.Queue[str]) -> None:
