@@ -93,7 +93,7 @@ def verdict(result: Result) -> str:
 
 
 def print_table(results: dict[str, Result]) -> None:
-    counts = "faults", "successes", "errors", "events", "terms", "sessions_lost"
+    counts = "faults", "successes", "errors", "calls_checked", "events", "terms", "sessions_lost"
     titles = [count.replace("_", " ") for count in counts]
     rows = [["cell", "result", *titles, "leader loss to next write (median, worst)"]]
     rows.append(["---"] * len(rows[0]))
@@ -128,13 +128,15 @@ def main() -> int:
     options, began = parse_options(), time.monotonic()
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # often missing from an ordinary user's
     results = {}
-    for fault in [*FAULTS, MIXED] if "each" in options.fault else options.fault:
-        for primitive in PRIMITIVES if options.primitive == "each" else [options.primitive]:
-            name = f"{primitive} × {fault}"
-            print(f"[{time.monotonic() - began:4.0f} s] {name}", file=sys.stderr)
-            result = results[name] = run_cell(fault, primitive, options)
-            print(f"  {verdict(result)}", *result.problems, sep="\n  ", file=sys.stderr)
-    print_table(results)
+    try:
+        for fault in [*FAULTS, MIXED] if "each" in options.fault else options.fault:
+            for primitive in PRIMITIVES if options.primitive == "each" else [options.primitive]:
+                name = f"{primitive} × {fault}"
+                print(f"[{time.monotonic() - began:4.0f} s] {name}", file=sys.stderr)
+                result = results[name] = run_cell(fault, primitive, options)
+                print(f"  {verdict(result)}", *result.problems, sep="\n  ", file=sys.stderr)
+    finally:
+        print_table(results)
     failed = sum(bool(result.problems) for result in results.values())
     skipped = sum(bool(result.skipped) for result in results.values())
     passed = len(results) - failed - skipped

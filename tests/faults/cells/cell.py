@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from tests.faults.cells.faults import FAULTS, MIXED, SECOND_FAULTS, sequence_of
 from tests.faults.cells.plan import Plan, Result
 from tests.faults.cells.system import CellFailed, wait_until
 from tests.faults.cells.testbed import FOLKMOOT, HISTORY, Server, Testbed
-from tests.faults.cells.workloads import workloads_of
+from tests.faults.cells.workloads import WORKLOADS, workloads_of
 
 FAULT_S = 2.0, 4.0
 """A fault lasts for a time between these, and until the clients are served."""
@@ -155,6 +156,12 @@ class Cell:
         history.with_name("check.json").write_text(done.stdout)
         if done.returncode:
             yield f"`folkmoot check {history}` exited with {done.returncode} {done.stderr.strip()}"
+            return
+        checked = Counter({one["type"]: one["checked"] for one in json.loads(done.stdout)["types"]})
+        self.result.calls_checked = checked.total()
+        for name in workloads_of(self.plan.primitive):
+            if checked[WORKLOADS[name].primitive or name] < SUCCESSES_MIN:
+                yield f"fewer than {SUCCESSES_MIN} calls of {name} were checked"
 
 
 if __name__ == "__main__":

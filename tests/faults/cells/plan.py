@@ -44,6 +44,7 @@ class Result(_Stored):
     """Those that were shown to have taken effect."""
     successes: int = 0
     errors: int = 0
+    calls_checked: int = 0
     events: int = 0
     terms: int = 0
     sessions_lost: int = 0
