@@ -65,6 +65,7 @@ class Cell:
     def settle(self) -> Server:
         """Wait until every server, client and workload is back at work; return the leader."""
         self.bed.wait_healthy()
+        self.bed.wait_clients_started()
         since = time.monotonic()
         self.bed.wait_served(self.bed.clients, since, SERVED_WITHIN_S)
 

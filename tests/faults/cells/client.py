@@ -103,11 +103,12 @@ async def read_finally(user: User, primitive: str, addresses: list[str]) -> None
 
 
 async def main(directory: Path, name: str, addresses: list[str]) -> None:
-    plan = Plan.load(directory)
+    plan, notes = Plan.load(directory), Notes(directory, name)
+    notes.add("started")
     async with folkmoot.open("folkmoot://" + ",".join(addresses), name=name) as cluster:
         random = Random(f"{plan.seed} {name}")
         # Lease reads promise nothing once clocks differ by more than raft.clock_drift.
-        user = User(cluster, name, Notes(directory, name), random, leases=not plan.has_clocks)
+        user = User(cluster, name, notes, random, leases=not plan.has_clocks)
         if name == FINAL_READER:
             await read_finally(user, plan.primitive, addresses)
         else:

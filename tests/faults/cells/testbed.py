@@ -163,6 +163,14 @@ class Testbed:
             leaders.add(status["leader_address"] if voters == set(self.addresses()) else None)
         return next((one for one in self.servers if leaders == {one.client_address}), None)
 
+    def wait_clients_started(self) -> None:
+        """Python takes seconds to start on a busy machine, which says nothing about the cluster."""
+        names = {client.name for client in self.clients}
+        wait_until(
+            "the clients start",
+            lambda: names <= {one["by"] for one in self.notes.read()["started"]},
+        )
+
     def wait_served(self, clients: Sequence[Program], since: float, limit_s: float) -> list[float]:
         """Wait until each client has done a write begun after `since`; return when each had."""
 
