@@ -73,8 +73,8 @@ class Program(Host):
 
     def last_words(self) -> str:
         text = self.log.read_text().rstrip("\n +-")  # the frame around an exception group
-        last_line = text.rpartition("\n")[2].lstrip(" |")
-        return f"{self.name} {ending(self.process.returncode)}: {last_line}"
+        last_lines = " / ".join(line.lstrip(" |") for line in text.splitlines()[-3:])
+        return f"{self.name} {ending(self.process.returncode)}: {last_lines}"
 
 
 class Server(Program):
