@@ -37,7 +37,7 @@ async def ask(address: str, operation: str, *arguments: object, timeout_s: float
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
-    """Ask all members. The first address that answers says who they are.
+    """Ask all members. The best-informed one says who they are.
 
     Raises ConnectionLost naming every address when none answers.
     """
@@ -49,10 +49,19 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
                 raise answer
         raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
     _check_one_cluster(answers)
-    newest = max(known, key=newness)
-    others = {str(member["client_address"]) for member in newest["members"]} - {*addresses}
-    answers |= await _ask_all(sorted(others), timeout_s)
+    newest = max(known, key=_authority)
+    while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:
+        answers |= await _ask_all(sorted(others), timeout_s)
+        known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
+        ours = [status for status in known if status["cluster_id"] == newest["cluster_id"]]
+        newest = max(ours, key=_authority)
     return merge(newest["members"], list(answers.items()))
+
+
+def _authority(status: Mapping[str, Any]) -> tuple[int, bool, int]:
+    """Rank a term's leader above its followers: the rest of the view is the leader's, too."""
+    term, commit_index = newness(status)
+    return term, status["role"] == "leader", commit_index
 
 
 def _check_one_cluster(answers: Mapping[str, Mapping[str, Any] | FolkmootError]) -> None:

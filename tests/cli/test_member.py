@@ -111,3 +111,21 @@ def test_addresses_of_two_clusters_are_refused(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(members, "ask", ask)
     with pytest.raises(OtherCluster, match="lead to two clusters, m1:1 to cluster of m1:1 and m9"):
         anyio.run(lambda: members.look(["m1:1", "m9:1"], timeout_s=1))
+
+
+def test_the_members_are_those_of_the_newest_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Found by `make faults`: a `member remove` that had worked said that nothing was applied.
+
+    The members came from the follower asked first, the state of the change from the leader.
+    """
+    answers = {
+        "m2:1": {**view(5, 40, voter=True).best, "node_id": 2, "role": "follower"},
+        "m1:1": view(42, 43, voter=False).best,
+    }
+
+    async def ask(address: str, *question: Any, timeout_s: float) -> Any:
+        return {**answers[address], "cluster_id": "ours"}
+
+    monkeypatch.setattr(members, "ask", ask)
+    found = anyio.run(lambda: members.look(["m2:1"], timeout_s=1))
+    assert (found.best["configuration"]["index"], found.member(2).voter) == (42, False)
