@@ -71,6 +71,9 @@ async def subscribe(user: User, last_revision: int | None = None) -> None:
 
 
 async def work(user: User, primitive: str) -> None:
+    for name in workloads_of(primitive):
+        proxy_of(user.cluster, name)  # imports its module, which is part of starting
+    user.notes.add("started")
     stop = anyio.Event()
     async with anyio.create_task_group() as watchers:
         async with anyio.create_task_group() as workers:
@@ -104,7 +107,6 @@ async def read_finally(user: User, primitive: str, addresses: list[str]) -> None
 
 async def main(directory: Path, name: str, addresses: list[str]) -> None:
     plan, notes = Plan.load(directory), Notes(directory, name)
-    notes.add("started")
     async with folkmoot.open("folkmoot://" + ",".join(addresses), name=name) as cluster:
         random = Random(f"{plan.seed} {name}")
         # Lease reads promise nothing once clocks differ by more than raft.clock_drift.
