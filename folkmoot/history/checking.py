@@ -126,7 +126,9 @@ def _log_going_back(cluster: str, resources: list[Resource]) -> list[Finding]:
     """Find two calls, on any resources, that have one order in time and the other in the log."""
     calls = [call for one in resources for call in one.calls if call.is_answered and not call.error]
     calls.sort(key=attrgetter("index", "is_read", "began"))
-    last_begun = accumulate(calls, lambda one, other: max(one, other, key=attrgetter("began")))
+    last_begun: Iterator[Call] = accumulate(
+        calls, lambda one, other: max(one, other, key=attrgetter("began"))
+    )
     for call, earlier in zip(calls, last_begun, strict=True):
         if call.ended < earlier.began:
             stuck, overtaken = Operation(earlier, becomes), Operation(call, becomes)
