@@ -137,6 +137,8 @@ nav:
           - internals/wire.md
           - internals/performance.md
           - internals/simulation.md
+          - internals/fuzzing.md
+          - internals/mutation-testing.md
           - internals/adding.md
           - internals/known-bugs.md
       - Decisions: decisions/README.md
