@@ -17,6 +17,7 @@ from folkmoot.core.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameTyp
 from folkmoot.core.client_frames import encode_commands as commands_body
 from folkmoot.core.errors import LimitExceeded, StorageFull
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.state.journal import EVICTED
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.core.careless import Careless
 from tests.fuzz.clumsy import Clumsy
@@ -247,6 +248,10 @@ class Stranger(Client):
         return COMMANDS_HEADER.pack(*marks) + pack(operations)
 
 
+class Dismissed(Exception):
+    """A stranger has ended the regular session. Without access rules anybody may do that."""
+
+
 class Regular(Client):
     """A client that does what clients do, and must be served whatever the others do.
 
@@ -285,6 +290,9 @@ class Regular(Client):
             assert self.world.was_low, fields
             self.sequence -= 1  # its map is gone, and there is no room to make one
             return
+        is_dismissed = frame_type is FrameType.SESSION_ENDED and fields[1] == EVICTED
+        if is_dismissed and not self.world.identity:
+            raise Dismissed
         bad = (FrameType.REFUSED, FrameType.REFUSED_COMMANDS, FrameType.SESSION_ENDED)
         assert frame_type not in bad, f"a regular client got {frame_type.name} {fields}"
         if frame_type is FrameType.RESULTS:

@@ -1,0 +1,64 @@
+"""What is mutated, and which tests are to notice."""
+
+from __future__ import annotations
+
+import tomllib
+from pathlib import Path
+
+import attrs
+
+from tests.mutants.mutations import Mutant, mutants_of
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+@attrs.frozen
+class Group:
+    """Some source files and their tests."""
+
+    name: str
+    sources: list[Path]
+    tests: list[Path]
+
+    def mutants(self) -> list[Mutant]:
+        return [mutant for path in self.sources for mutant in mutants_of(path)]
+
+    def explanations(self) -> dict[str, str]:
+        """Return, by the name of a mutant, why no test kills it."""
+        text = Path(__file__).with_name("survivors.toml").read_text(encoding="utf-8")
+        return dict(tomllib.loads(text).get(self.name, {}))
+
+
+def _files(prefix: str, patterns: str) -> list[Path]:
+    return sorted(path for one in patterns.split() for path in ROOT.glob(f"{prefix}{one}.py"))
+
+
+_GROUPS = (
+    Group(
+        "consensus",
+        _files("folkmoot/core/raft/", "*"),
+        # Twins replace the code themselves, and chaos takes longer than a mutant's budget.
+        [
+            one
+            for one in _files("tests/core/raft/test_", "*")
+            if one.stem not in ("test_twins", "test_chaos")
+        ],
+    ),
+    Group(
+        "checker", _files("folkmoot/history/", "search"), _files("tests/history/test_", "search*")
+    ),
+    Group(
+        "log",
+        _files("folkmoot/core/storage/", "hard_state manifest recovery segment segmented_log"),
+        _files(
+            "tests/core/storage/test_",
+            "bugs* *contract corruption format log_* records scripts torn",
+        ),
+    ),
+    Group(
+        "sessions",
+        _files("folkmoot/core/state/", "sessions events session_end"),
+        _files("tests/core/state/test_", "session* leaving snapshot_freeze unacknowledged_bytes"),
+    ),
+)
+GROUPS = {group.name: group for group in _GROUPS}
