@@ -231,7 +231,7 @@ def announced(head: bytes, *, behind: int | None = None) -> int:
     `behind`: not the list itself, but the one that stands in it behind so many elements. Raises
     RemoteProtocolError where there is none.
     """
-    parser = msgpack.Unpacker()
+    parser = msgpack.Unpacker(read_size=len(head) + 1)  # its own choice is a mebibyte
     parser.feed(head)
     try:
         if behind is not None:
