@@ -15,7 +15,7 @@ What must hold, whatever is said:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 from unittest import mock
@@ -117,6 +117,8 @@ class Conversation:
         self.said: deque[tuple[int, int, Frame]] = deque(maxlen=SAID_MAX)
         """The last frames: the step, the client's number, the frame."""
         self.step = 0
+        self.generator: Callable[[int], Random] = lambda step: Random(f"{seed} {step}")
+        """Makes the choices of a step. The coverage-guided fuzzer puts its own here."""
         self.regular: Regular | None = None
 
     def run(self, steps: Sequence[int] = range(1, STEPS + 1)) -> Report:
@@ -130,7 +132,7 @@ class Conversation:
             self.begin()
             self._serve(Random(0))
             for self.step in steps:
-                self._take_step(Random(f"{self.seed} {self.step}"))
+                self._take_step(self.generator(self.step))
             self._serve(Random(1))
             self._compare()
         except Exception as error:

@@ -1,0 +1,100 @@
+"""Targets for what people write: URLs, settings, keys, cron expressions and values."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import suppress
+
+import attrs
+
+from folkmoot import config_sources
+from folkmoot.cli.values import TypedValues
+from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.storage.keyring import Keyring, PublicKey
+from folkmoot.occurrences import Cron
+from folkmoot.primitives._values import DecodeError, Values
+from folkmoot.transport.codec import pack
+from folkmoot.url import SCHEME, place_of
+from tests.inputs.disk import KEY
+from tests.inputs.target import rows, target
+
+_MOMENT_S = 1_800_000_000
+_DOCUMENT = b"""node_id = 1
+data_dir = "data"
+members = [{node_id = 1, peer_address = "localhost:1", client_address = "[::1]:2"}]
+[raft]
+heartbeat_s = 0.05
+[limits]
+sessions_max = 100
+"""
+
+
+@target(lambda: [b"folkmoot://a:1,[::1]:2,b", b"folkmoots://a/", b"memory://", b"./a"], UsageError)
+def url(data: bytes) -> None:
+    addresses, _ = place_of(os.fsdecode(data), "url")
+    if addresses:
+        assert place_of(SCHEME + ",".join(addresses), "url") == (addresses, None)
+
+
+@target(lambda: [_DOCUMENT], ConfigError, has_state=True)
+def config_file(data: bytes) -> None:
+    config_sources.build(config_sources.from_document(data.decode(errors="replace"), "file"))
+
+
+def _variables() -> list[bytes]:
+    settings = config_sources.SETTINGS.values()
+    plain = [pack([[one.env, str(one.default).encode()]]) for one in settings if one.default != ()]
+    return [*plain, pack([["FOLKMOOT_MEMBERS", b"1=localhost:1,localhost:2"]])]
+
+
+@target(_variables, ConfigError, has_state=True)
+def environment(data: bytes) -> None:
+    variables = {name: os.fsdecode(text) for name, text in rows(data, str, bytes)}
+    config_sources.build(config_sources.from_environment(variables))
+
+
+@target(lambda: [b"# a comment\n" + KEY.line().encode()], ConfigError)
+def keyring(data: bytes) -> None:
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(data)
+        Keyring.load(file.name)
+
+
+@target(lambda: [str(KEY.public).encode()], UsageError)
+def public_key(data: bytes) -> None:
+    PublicKey.parse(os.fsdecode(data))
+
+
+@target(lambda: [b"0 3 * * *", b"*/5 1-3 L JAN,2 5#2", b"0 0 */9 * 5L@Europe/Oslo"], UsageError)
+def cron(data: bytes) -> None:
+    expression, _, zone = os.fsdecode(data).partition("@")
+    schedule = Cron(expression, zone or "UTC")
+    assert schedule.last(_MOMENT_S) <= _MOMENT_S < schedule.after(_MOMENT_S)
+
+
+@attrs.frozen
+class _Order:
+    name: str
+    counts: dict[int, float]
+
+
+_CODECS = [Values[_Order](_Order, name, bytes_max=lambda: 1000) for name in ("msgpack", "json")]
+
+
+@target(lambda: [one.encode("", _Order("a", {1: 2.0})) for one in _CODECS], has_state=True)
+def stored_value(data: bytes) -> None:
+    """What another client wrote, as a proxy and the command line read it."""
+    for codec in _CODECS:
+        with suppress(DecodeError):
+            codec.decode("key", data)
+    TypedValues.like("map", [data]).read(data)
+
+
+@target(lambda: [b'{"a": [1.5, true, {"base64": "YQ=="}]}', b"12"], has_state=True)
+def typed_value(data: bytes) -> None:
+    """A value on the command line."""
+    values = TypedValues("map", known=(1.5, "text", {"a": 1}))
+    for kind in (None, "text", "int", "json", "bytes"):
+        with suppress(UsageError):
+            values.doubt(data, values.parse(data, kind))
