@@ -90,7 +90,7 @@ def constant_checksums() -> AbstractContextManager[object]:
     This does what repairing them would, and needs no second parser for the chains of checksums
     that run from batches through records and segments into the manifest.
     """
-    return mock.patch("zlib.crc32", lambda *_: 0xC5C5C5C5)
+    return mock.patch("zlib.crc32", lambda *_: 0xC5C5C5C5)  # noqa: PT008 - a Mock keeps calls
 
 
 def rows(data: bytes, *kinds: type) -> list[Any]:

@@ -11,6 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from folkmoot.core.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.raft import LogView
+from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES
 from tests.core.raft.network import voters
 from tests.core.raft.single import batches, configuration_batch
 
@@ -245,3 +246,37 @@ def test_the_limit_of_the_cache_bounds_memory_however_small_batches_are(payload_
     finally:
         tracemalloc.stop()
     assert 0.8 * limit < used < limit + 32 * count  # three words stay for each batch of the log
+
+
+def cached(log: LogView) -> list[int]:
+    return [index for index in range(log.last_index + 1) if log.get(index)]
+
+
+def test_what_is_cut_or_compacted_makes_room_in_the_cache() -> None:
+    made = batches(*[(1, 1)] * 6)
+    log = LogView.recovered(
+        0, 0, made[:5], cache_bytes=2 * (len(made[0].data) + BATCH_OVERHEAD_BYTES)
+    )
+    assert cached(log) == [4, 5]
+    log.truncate_after(2)
+    log.append(made[2])
+    log.append(made[3])
+    log.compact_to(3)
+    log.applied(4)
+    log.append(made[4])
+    assert cached(log) == [4, 5]
+    assert log.batches_from(4, 2 * len(made[0].data), 9) == made[3:5]
+    log.append(made[5])
+    assert cached(log) == [5, 6]
+
+
+def test_nothing_that_was_recovered_counts_as_applied() -> None:
+    log = LogView.recovered(0, 0, batches((1, 1), (1, 1)))
+    log.limit_cache(0)
+    assert cached(log) == [1, 2]
+
+
+def test_a_term_is_forgotten_with_its_last_entry() -> None:
+    log = LogView.recovered(0, 0, batches((1, 1), (2, 1), (3, 1)))
+    log.compact_to(1)
+    assert log._run_terms == [2, 3]

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Any
 
+import attrs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,9 +14,10 @@ from folkmoot.core.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
 from folkmoot.core.raft import Configuration
-from folkmoot.core.raft.membership import MemberInfo, effective, from_batch
+from folkmoot.core.raft.membership import LEVELS_MAX, MEMBERS_MAX, MemberInfo, effective, from_batch
 from folkmoot.core.types import NodeId
 from tests.core.raft.network import command, voters
+from tests.core.raft.single import configuration_batch
 
 ids = st.integers(1, 9).map(NodeId)
 names, directories = st.text(max_size=9), st.sampled_from([b"", b"one of 16 bytes."])
@@ -152,3 +155,79 @@ def test_what_was_said_under_another_certificate_does_not_change_a_member() -> N
     assert known.saying(MemberInfo("b:1", "b:2", certificate="node/b")) == known
     moved = MemberInfo("b:1", "b:2", certificate="node/a")
     assert known.saying(moved) == moved
+
+
+def certified(*node_ids: int, learners: Sequence[int] = ()) -> Configuration:
+    """Member 5 is a newcomer, 6 has no certificate, and 4 has the same as 1."""
+    plain, names = voters(*node_ids, learners=learners), {4: "node/1", 6: ""}
+    members = {
+        n: attrs.evolve(one, certificate=names.get(n, f"node/{n}"), is_new=n == 5)
+        for n, one in plain.members.items()
+    }
+    return attrs.evolve(plain, members=members, levels={"map": 2})
+
+
+def test_ids_and_certificates_of_those_who_left_are_remembered() -> None:
+    joint = certified(1, 2, 3, learners=[4, 5, 6]).towards(certified(1, 2))
+    assert (sorted(joint.members), sorted(joint.former)) == ([1, 2, 3], [4])
+    found = Configuration.from_payload(joint.settled().to_payload(), 0)
+    assert found == joint.settled()
+    assert sorted(found.former) == [3, 4]
+    assert [n for n in range(1, 8) if found.has_left(NodeId(n))] == [3, 4, 5, 6]
+    assert [n for n in range(1, 8) if found.is_retired(f"node/{n}")] == [3]
+    assert [found.certificate_of(NodeId(n)) for n in (2, 3, 5)] == ["node/2", "node/3", ""]
+
+
+def test_the_last_id_is_written_only_where_the_members_do_not_tell_it() -> None:
+    assert Configuration().last_id == 0
+    assert Configuration(last_id=1).encode()["last_id"] == 1
+    assert "last_id" not in voters(1, 2).encode()
+
+
+def test_a_witness_that_is_being_left_still_may_not_lead() -> None:
+    before = attrs.evolve(voters(1, 2, 3), witnesses=frozenset({NodeId(3)}))
+    assert not before.towards(voters(1, 2)).may_lead(NodeId(3))
+
+
+def test_a_drained_member_ranks_below_any_priority() -> None:
+    assert MemberInfo("", "", is_drained=True).rank < MemberInfo("", "", priority=0).rank
+
+
+def test_a_change_may_lead_to_the_largest_configuration() -> None:
+    assert voters(1).towards(voters(*range(1, MEMBERS_MAX + 1))).is_joint
+
+
+@pytest.mark.parametrize(
+    ("field", "make", "limit"),
+    [
+        ("last_id", int, (1 << 62) - 1),
+        ("voters", lambda count: [1] * count, MEMBERS_MAX),
+        ("members", lambda count: [[n + 1, "", ""] for n in range(count)], MEMBERS_MAX),
+        ("members", lambda count: [[1, "x" * count, ""]], 1024),
+        ("levels", lambda count: dict.fromkeys(map(str, range(count)), 1), LEVELS_MAX),
+    ],
+)
+def test_each_limit_of_decoding_is_exact(
+    field: str, make: Callable[[int], object], limit: int
+) -> None:
+    Configuration.decode(voters(1).encode() | {field: make(limit)}, 1)
+    with pytest.raises(RemoteProtocolError):
+        Configuration.decode(voters(1).encode() | {field: make(limit + 1)}, 1)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"members": [[1, "", "", {"colour": 1}]]}, "a member with"),
+        ({"demoted": [1]}, "demoted"),
+        ({"levels": {"map": "2"}}, "levels"),
+    ],
+)
+def test_a_wrong_optional_field_is_named(fields: dict[str, object], text: str) -> None:
+    with pytest.raises(RemoteProtocolError, match=text):
+        Configuration.decode(voters(1).encode() | fields, 1)
+
+
+def test_the_configuration_of_a_batch_is_decoded_once() -> None:
+    batch = configuration_batch(voters(1), 1, 1)
+    assert from_batch(batch) is from_batch(batch)

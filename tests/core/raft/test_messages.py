@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import struct
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given
@@ -141,3 +142,26 @@ GOLDEN: list[tuple[Message, str]] = [
 def test_the_wire_format_is_what_it_was(message: Message, expected: str) -> None:
     assert encode_message(message).hex() == expected
     assert decode_message(message_type(message), bytes.fromhex(expected)) == message
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda number: Append(1, 0, 0, number, 1, []),
+        lambda number: Append(1, 0, 0, 0, 1, batches((1, 1), time=number)),
+        lambda number: ReadIndexReply(1, 1, number),
+    ],
+)
+def test_one_number_out_of_range_is_enough_to_refuse(make: Callable[[int], Message]) -> None:
+    largest, beyond = make(INTEGER_MAX), make(INTEGER_MAX + 1)
+    assert decode_message(message_type(largest), encode_message(largest)) == largest
+    with pytest.raises(RemoteProtocolError, match="out of range"):
+        decode_message(message_type(beyond), encode_message(beyond))
+
+
+@pytest.mark.parametrize(
+    "message", [AppendReply(1, 1, True, 0, 0, 0, 0, 0, True), VoteRequest(1, 0, 0, True, True)]
+)
+def test_the_first_unused_flag_is_refused(message: Message) -> None:
+    with pytest.raises(RemoteProtocolError, match="flags 0x4"):
+        decode_message(message_type(message), encode_message(message)[:-1] + b"\4")
