@@ -168,6 +168,11 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
     return value
 
 
+def is_dict_of(kind: type, value: object) -> bool:
+    """Tell whether decoded data is a dict whose values all have exactly this type."""
+    return type(value) is dict and {kind}.issuperset(map(type, value.values()))
+
+
 def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
     return RemoteProtocolError(f"malformed data of {len(data)} bytes: {_why(error)}")
 

@@ -58,6 +58,7 @@ class Campaign:
         resource.setrlimit(resource.RLIMIT_DATA, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
         signal.signal(signal.SIGPROF, _interrupt)
         flags = [f"-max_len={INPUT_BYTES_MAX}", f"-artifact_prefix={self._directory}/"]
+        flags.append("-mutate_depth=2")  # after five changes in a row little is well-formed
         atheris.Setup(["inputs", str(corpus), *flags], self._try, custom_mutator=mutate)
         atheris.Fuzz()
 

@@ -36,7 +36,7 @@ from folkmoot.core.replica.speakers import Speakers
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import is_dict_of, pack, unpack
 from folkmoot.transport.frame import encode_frame
 
 if TYPE_CHECKING:
@@ -165,6 +165,7 @@ class Greeting:
         self._check_version(node_id, version)
         if node_id != expected:
             raise RemoteProtocolError(f"member {node_id} answers at {address}, expected {expected}")
+        _check_abilities(node_id, told)
         self._check_sender(node_id, cluster_id, told, identity)
         met = self._meet(node_id, cluster_id, told)
         if met.is_up:  # until then `Founding` says what differs, and has to keep the link for it
@@ -316,6 +317,20 @@ def _introduced(
         ) from error
     who = NodeId(node_id), cluster_id, info.directory_id
     return info, Introduction(*who, is_founded, beginning)
+
+
+def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
+    """Refuse malformed machines or limits in a WELCOME: the server's own task works with them."""
+    calls = told.get("calls", {})
+    is_sound = (
+        is_dict_of(int, told.get("limits", {}))
+        and is_dict_of(int, told.get("types", {}))
+        and is_dict_of(dict, calls)
+        and all(is_dict_of(list, shapes) for shapes in calls.values())
+        and all(one and type(one[0]) is int for shapes in calls.values() for one in shapes.values())
+    )
+    if not is_sound:
+        raise RemoteProtocolError(f"member {node_id} tells malformed limits, types or calls")
 
 
 def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:
