@@ -6,6 +6,8 @@ Pure: no I/O, no clock, no randomness. What a fault means is in core/state/machi
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
+from typing import Any
 
 import attrs
 
@@ -46,6 +48,13 @@ class Fault:
         With the directory's id it is that of its `open`.
         """
         return cls(index, resource_id, CREATE, "raised UnknownType")
+
+    @classmethod
+    def unpack(cls, fields: Sequence[Any]) -> Fault:
+        """Rebuild from `pack`'s data. Raises TypeError for anything else."""
+        if [*map(type, fields)] != [int, int, str, str]:
+            raise TypeError(f"a fault is [index, resource, call, error], not {fields!r:.80}")
+        return cls(*fields)
 
     def marked(self) -> Fault:
         """Return what an operator marks: the same on all members, whatever stopped each of them."""

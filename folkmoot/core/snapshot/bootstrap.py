@@ -20,11 +20,11 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.levels import Levels, higher
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 
 @attrs.frozen
@@ -54,11 +54,19 @@ class Bootstrap:
 
     @classmethod
     def decode(cls, data: bytes) -> Bootstrap:
-        """Rebuild from `encode`'s bytes."""
-        fields = unpack(data)
-        limits, cluster = fields.pop("limits", {}), fields.pop("cluster", None)
-        succeeds = fields.pop("succeeds", ())
-        return cls(Configuration.decode(fields, 0), limits, cluster, succeeds)
+        """Rebuild from `encode`'s bytes. Raises StorageCorrupt."""
+        try:
+            fields = {**unpack(data)}
+            limits, cluster = fields.pop("limits", {}), fields.pop("cluster", None)
+            succeeds = fields.pop("succeeds", ())
+            if not is_dict_of(int, limits) or not {bytes}.issuperset(map(type, succeeds)):
+                raise TypeError(f"limits {limits!r:.80}, earlier clusters {succeeds!r:.80}")
+            return cls(Configuration.decode(fields, 0), limits, cluster, succeeds)
+        except (RemoteProtocolError, TypeError) as error:
+            raise StorageCorrupt(
+                f"the first members and limits in MANIFEST cannot be read: {error}; use the "
+                "release that wrote this directory, or rebuild this member from the others"
+            ) from error
 
 
 def differing(ours: LimitsConfig, theirs: Mapping[str, object]) -> dict[str, tuple[int, object]]:

@@ -97,11 +97,8 @@ def decode_findings(payload: bytes) -> Found:
     fields = unpack(payload)
     try:
         node_id, faults, unsaved = fields
-        found = [Fault(*fault) for fault in faults]
-        shapes = [[*map(type, fault.pack())] for fault in found]
-        if shapes != [[int, int, str, str]] * len(found) or {int} != {
-            *map(type, [node_id, *unsaved])
-        }:
+        found = [Fault.unpack(fault) for fault in faults]
+        if {int} != {*map(type, [node_id, *unsaved])}:
             raise TypeError("a field is of another type")
     except (TypeError, ValueError) as error:
         raise RemoteProtocolError(f"FINDINGS is [node id, faults, resources]: {error}") from error

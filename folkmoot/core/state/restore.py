@@ -114,7 +114,13 @@ class Restore:
                 self._check_missing()
             try:
                 takes[RecordKind(kind)](unpack(data))
-            except (RemoteProtocolError, TypeError, ValueError, KeyError) as error:
+            except (
+                RemoteProtocolError,
+                TypeError,
+                ValueError,
+                LookupError,
+                AttributeError,
+            ) as error:
                 text = f"{where}, {len(data)} bytes, is none: {type(error).__name__}: {error}"
                 raise StorageCorrupt(text) from error
             yield 0
@@ -146,8 +152,10 @@ class Restore:
         self._sessions.policy = Policy.of(more[2:])
 
     def _take_resource(self, fields: list[Any]) -> None:
+        if self._directory.named(fields[1]) or fields[0] in self._directory.resources:
+            raise ValueError(f"a second resource with the id or the name of {fields[:2]!r:.80}")
         if len(fields) == _BROKEN_FIELDS:
-            self._revive_broken(fields[:6], Fault(*fields[-1]))
+            self._revive_broken(fields[:6], Fault.unpack(fields[-1]))
             return
         known = self._known.get(fields[0])
         if known is not None and known.index <= self.index:
@@ -197,6 +205,8 @@ class Restore:
 
     def _take_session(self, fields: list[object]) -> None:
         session = Session.restore(fields, self._directory.resources, self._events)
+        if not session.ended and self._sessions.by_secret(session.secret_hash) is not None:
+            raise ValueError(f"session {session.id} has the secret of another")
         if session.ended:
             self._sessions.leaving[session.id] = session
         else:

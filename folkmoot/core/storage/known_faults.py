@@ -47,7 +47,7 @@ def read_known_faults(files: Files) -> list[Fault]:
         plain = cipher.decrypt(0, body[len(cipher.stamp) :])
         if isinstance(plain, str):
             raise ValueError(plain)
-        return [Fault(*fields) for fields in unpack(plain)]
+        return [Fault.unpack(fields) for fields in unpack(plain)]
     except (struct.error, ValueError, TypeError, RemoteProtocolError) as error:
         raise StorageCorrupt(
             f"{files.describe(NAME)}, {len(data)} bytes: {error}; remove the file, and mark the "
