@@ -96,6 +96,8 @@ class SentOperation:
                 raise RemoteProtocolError(
                     f"{self.target!r}: an answer by name must be [id, value, note]"
                 )
+            if value[0] < 0:  # servers would refuse every frame that names it
+                raise RemoteProtocolError(f"{self.target!r}: resource id {value[0]} is below zero")
             found, value, self.note = value
         self.value = value
         self.index = index
