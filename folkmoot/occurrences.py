@@ -53,12 +53,13 @@ class Cron(_Clock):
         try:
             self._zone: tzinfo = UTC if timezone == "UTC" else ZoneInfo(timezone)
             CronSim(expression, datetime.fromtimestamp(0, self._zone))
-        except (ZoneInfoNotFoundError, ValueError) as error:
+        except (ZoneInfoNotFoundError, ValueError, OSError) as error:
             raise UsageError(f"timezone={timezone!r} is not known here: {error}") from error
         except CronSimError as error:
             raise UsageError(f"{expression!r} is no cron expression: {error}") from error
         self._expression = expression
         self._make = CronSim
+        self.after(0)  # refuse now what is never due, not when the schedule runs
 
     def after(self, moment: float) -> float:
         """Return the first occurrence after a moment."""
@@ -70,4 +71,7 @@ class Cron(_Clock):
 
     def _next(self, moment: float, *, reverse: bool) -> float:
         begin = datetime.fromtimestamp(moment, self._zone)
-        return next(self._make(self._expression, begin, reverse=reverse)).timestamp()
+        found = next(self._make(self._expression, begin, reverse=reverse), None)
+        if found is None:
+            raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")
+        return found.timestamp()
