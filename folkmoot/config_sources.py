@@ -127,10 +127,9 @@ def from_document(text: str, source: str) -> dict[str, Given]:
     """Read a TOML text. Raises ConfigError naming the file and the line, table or key that is
     wrong."""
     try:
-        document = tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
+        return dict(_flatten(tomllib.loads(text), "", source))
+    except (ValueError, RecursionError) as error:  # also endless digits, and endless nesting
         raise ConfigError(f"{source}: {error}") from None
-    return dict(_flatten(document, "", source))
 
 
 def _flatten(table: Mapping[str, object], prefix: str, source: str) -> Iterator[tuple[str, Given]]:
@@ -215,7 +214,7 @@ def parse_member(text: str) -> Member:
     peer, comma, client = addresses.partition(",")
     if not equals or not comma or not number.strip().isdecimal():
         raise ConfigError(f"member {text!r}: write NODE_ID=HOST:PEER_PORT,HOST:CLIENT_PORT")
-    return _member(int(number), peer.strip(), client.strip())
+    return _member(_number(number, int), peer.strip(), client.strip())
 
 
 def parse_addresses(text: str) -> tuple[str, str]:

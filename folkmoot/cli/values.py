@@ -9,7 +9,6 @@ cannot.
 from __future__ import annotations
 
 import base64
-import binascii
 import contextlib
 import json
 import math
@@ -113,7 +112,10 @@ class TypedValues:
 
     def _with_bytes(self, value: object) -> object:
         """Undo what the output does to bytes. JSON itself has none."""
-        return _with_bytes(value) if self.codec == "msgpack" else value
+        try:
+            return _with_bytes(value) if self.codec == "msgpack" else value
+        except RecursionError:
+            raise UsageError("the value cannot be stored: it nests too deep") from None
 
     def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
         """Return the value as it is where it is of one of these kinds; else _NONE."""
@@ -188,7 +190,7 @@ def _with_bytes(value: object) -> object:
     if value.keys() == {"base64"} and isinstance(value["base64"], str):
         try:
             return base64.b64decode(value["base64"], validate=True)
-        except binascii.Error:
+        except ValueError:
             return value
     return {key: _with_bytes(one) for key, one in value.items()}
 
