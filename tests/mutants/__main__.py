@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+import tempfile
 import time
 from collections import Counter
 from contextlib import redirect_stdout
@@ -42,12 +43,12 @@ class Plugin:
 
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         for group in self._groups:
-            items = [item for item in session.items if group.has_test(item.nodeid)]
+            items = [item for item in session.items if item.path in group.tests]
             self.counts[group.name] = self._run(group, items)
         return True
 
     def _run(self, group: Group, items: list[pytest.Item]) -> Counter[str]:
-        runner = Runner(items, group.paths(), ROOT / "build" / "mutants" / group.name)
+        runner = Runner(items, group.sources, ROOT / "build" / "mutants" / group.name)
         # In an order that is as good as random, a run that is cut short is a fair sample.
         mutants = sorted(group.mutants(), key=lambda mutant: digest(mutant.name))
         explained, counts = group.explanations(), Counter[str]()
@@ -78,9 +79,10 @@ def main() -> int:
         parser.error(f"there is no group {min(unknown)}: choose from {', '.join(GROUPS)}")
     groups = [GROUPS[name] for name in arguments.names or GROUPS]
     plugin = Plugin(groups, arguments.seconds, arguments.budget)
-    tests = [str(ROOT / path) for group in groups for path in group.tests]
-    with redirect_stdout(sys.stderr):
-        if pytest.main(["-qq", "-s", "--assert=plain", "-m", "not anyio", *tests], [plugin]):
+    tests = [str(path) for group in groups for path in group.tests]
+    with redirect_stdout(sys.stderr), tempfile.TemporaryDirectory() as scratch:
+        options = ["-qq", "-s", "--assert=plain", "-m", "not anyio", f"--basetemp={scratch}/tests"]
+        if pytest.main([*options, *tests], [plugin]):
             return 1
     print(f"| group | mutants | {' | '.join(COLUMNS)} | killed of those run |")
     print("|---|--:|--:|--:|--:|--:|--:|")

@@ -10,8 +10,6 @@ import attrs
 from tests.mutants.mutations import Mutant, mutants_of
 
 ROOT = Path(__file__).resolve().parents[2]
-_LEFT_OUT = ("test_twins.py", "test_chaos.py", "test_compaction_crashes.py")
-"""Twins replace the code themselves. The others take longer than a mutant's budget."""
 
 
 @attrs.frozen
@@ -19,19 +17,11 @@ class Group:
     """Some source files and their tests."""
 
     name: str
-    sources: tuple[str, ...]
-    """Patterns below the package's folder."""
-    tests: tuple[str, ...]
-
-    def paths(self) -> list[Path]:
-        return sorted(path for one in self.sources for path in ROOT.glob(f"folkmoot/{one}"))
+    sources: list[Path]
+    tests: list[Path]
 
     def mutants(self) -> list[Mutant]:
-        return [mutant for path in self.paths() for mutant in mutants_of(path)]
-
-    def has_test(self, node_id: str) -> bool:
-        path = node_id.partition("::")[0]
-        return path.startswith(self.tests) and not path.endswith(_LEFT_OUT)
+        return [mutant for path in self.sources for mutant in mutants_of(path)]
 
     def explanations(self) -> dict[str, str]:
         """Return, by the name of a mutant, why no test kills it."""
@@ -39,18 +29,36 @@ class Group:
         return dict(tomllib.loads(text).get(self.name, {}))
 
 
-_LOG = ("hard_state", "log_store", "manifest", "recovery", "segment", "segmented_log")
+def _files(prefix: str, patterns: str) -> list[Path]:
+    return sorted(path for one in patterns.split() for path in ROOT.glob(f"{prefix}{one}.py"))
+
+
 _GROUPS = (
-    Group("consensus", ("core/raft/*.py",), ("tests/core/raft",)),
-    Group("checker", ("history/search.py",), ("tests/history",)),
-    Group("log", tuple(f"core/storage/{name}.py" for name in _LOG), ("tests/core/storage",)),
+    Group(
+        "consensus",
+        _files("folkmoot/core/raft/", "*"),
+        # Twins replace the code themselves, and chaos takes longer than a mutant's budget.
+        [
+            one
+            for one in _files("tests/core/raft/test_", "*")
+            if one.stem not in ("test_twins", "test_chaos")
+        ],
+    ),
+    Group(
+        "checker", _files("folkmoot/history/", "search"), _files("tests/history/test_", "search*")
+    ),
+    Group(
+        "log",
+        _files("folkmoot/core/storage/", "hard_state manifest recovery segment segmented_log"),
+        _files(
+            "tests/core/storage/test_",
+            "bugs* *contract corruption format log_* records scripts torn",
+        ),
+    ),
     Group(
         "sessions",
-        (
-            *("core/state/sessions.py", "core/state/events.py", "core/state/session_end.py"),
-            *("core/session/session.py", "core/session/pipeline.py", "core/session/events.py"),
-        ),
-        ("tests/core/state", "tests/core/session"),
+        _files("folkmoot/core/state/", "sessions events session_end"),
+        _files("tests/core/state/test_", "session* leaving snapshot_freeze unacknowledged_bytes"),
     ),
 )
 GROUPS = {group.name: group for group in _GROUPS}

@@ -161,6 +161,8 @@ def _key_of(item: pytest.Item) -> str:
 
 def _passes(item: pytest.Item) -> bool:
     """Run a test without pytest's reports, which take longer than most tests."""
+    nothing = pytest.CallInfo.from_call(lambda: None, "setup")
+    item.ihook.pytest_runtest_makereport(item=item, call=nothing)  # `tmp_path` expects one
     try:
         try:
             item.ihook.pytest_runtest_setup(item=item)
