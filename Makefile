@@ -76,6 +76,14 @@ fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEE
 bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
 	$(BIN)/python -m tests.planted $(if $(SECONDS),--seconds $(SECONDS))
 
+.PHONY: inputs mutants
+inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
+	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(PIP) install -e '.[fuzz]'
+	$(BIN)/python -m tests.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
+
+mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, ARGS=consensus only this
+	$(BIN)/python -m tests.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
+
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet
 	@echo "Open site/index.html. (While you write: $(BIN)/mkdocs serve)"

@@ -138,6 +138,8 @@ nav:
           - internals/performance.md
           - internals/simulation.md
           - internals/faults.md
+          - internals/fuzzing.md
+          - internals/mutation-testing.md
           - internals/adding.md
           - internals/known-bugs.md
       - Decisions: decisions/README.md
