@@ -247,6 +247,10 @@ class Stranger(Client):
         return COMMANDS_HEADER.pack(*marks) + pack(operations)
 
 
+class Dismissed(Exception):
+    """A stranger has ended the regular session. Without access rules anybody may do that."""
+
+
 class Regular(Client):
     """A client that does what clients do, and must be served whatever the others do.
 
@@ -285,6 +289,9 @@ class Regular(Client):
             assert self.world.was_low, fields
             self.sequence -= 1  # its map is gone, and there is no room to make one
             return
+        is_dismissed = frame_type is FrameType.SESSION_ENDED and fields[1] == "ended by an operator"
+        if is_dismissed and not self.world.identity:
+            raise Dismissed
         bad = (FrameType.REFUSED, FrameType.REFUSED_COMMANDS, FrameType.SESSION_ENDED)
         assert frame_type not in bad, f"a regular client got {frame_type.name} {fields}"
         if frame_type is FrameType.RESULTS:

@@ -34,7 +34,7 @@ from tests import invariants
 from tests.core import members
 from tests.core.careless import Careless
 from tests.core.members import Members, OneMember
-from tests.fuzz.clients import Regular, Stranger
+from tests.fuzz.clients import Dismissed, Regular, Stranger
 from tests.fuzz.clumsy import Clumsy
 from tests.fuzz.values import REGISTERED
 
@@ -135,6 +135,8 @@ class Conversation:
                 self._take_step(self.generator(self.step))
             self._serve(Random(1))
             self._compare()
+        except Dismissed:
+            pass  # nobody is left who must be served
         except Exception as error:
             raise Found(self.seed, self.step, error, type(self)) from error
         return self.report
