@@ -39,9 +39,10 @@ def test_each_input_moves_time_forward_and_never_back(name: str, now: float) -> 
 
 @pytest.mark.parametrize(("node_id", "heartbeats"), [(1, 0.5), (2, 1.5)])
 def test_first_members_campaign_soon_after_the_founding(node_id: int, heartbeats: float) -> None:
-    raft = Single(node_id=node_id, configuration=Configuration()).raft
-    raft.begin(voters(1, 2, 3), 20.0)
-    assert 20.0 < raft.deadline() < 20.0 + heartbeats * RaftConfig().heartbeat_s
+    for seed in range(10):
+        raft = Single(node_id=node_id, configuration=Configuration(), seed=seed).raft
+        raft.begin(voters(1, 2, 3), 20.0)
+        assert 20.0 < raft.deadline() < 20.0 + heartbeats * RaftConfig().heartbeat_s
 
 
 def test_a_vote_that_was_never_asked_for_raises_no_term() -> None:
