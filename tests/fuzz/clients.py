@@ -17,6 +17,7 @@ from folkmoot.core.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameTyp
 from folkmoot.core.client_frames import encode_commands as commands_body
 from folkmoot.core.errors import LimitExceeded, StorageFull
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.state.journal import EVICTED
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.core.careless import Careless
 from tests.fuzz.clumsy import Clumsy
@@ -289,7 +290,7 @@ class Regular(Client):
             assert self.world.was_low, fields
             self.sequence -= 1  # its map is gone, and there is no room to make one
             return
-        is_dismissed = frame_type is FrameType.SESSION_ENDED and fields[1] == "ended by an operator"
+        is_dismissed = frame_type is FrameType.SESSION_ENDED and fields[1] == EVICTED
         if is_dismissed and not self.world.identity:
             raise Dismissed
         bad = (FrameType.REFUSED, FrameType.REFUSED_COMMANDS, FrameType.SESSION_ENDED)

@@ -57,6 +57,7 @@ class Runner:
         self._covering: dict[tuple[str, int], set[str]] = defaultdict(set)
         self._kills: Counter[tuple[str, str]] = Counter()
         """By function and test: what has killed one mutant is likely to kill its neighbour."""
+        gc.unfreeze()  # what an earlier group has frozen would not be listed
         self._functions = {
             _place_of(one.__code__): one for one in gc.get_objects() if type(one) is FunctionType
         }
