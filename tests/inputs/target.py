@@ -55,9 +55,10 @@ class Target:
             tracemalloc.stop()
 
     def _accepts(self, data: bytes) -> bool:
+        declared: tuple[type[Exception], ...] = (Unusable, *self.errors)
         try:
             self.read(data)
-        except (Unusable, *self.errors):
+        except declared:
             return False
         return True
 

@@ -187,6 +187,8 @@ def _forked(work: Callable[[], Iterator[object]]) -> Iterator[Any]:
             with os.fdopen(writing, "w") as pipe:
                 for value in work():
                     print(json.dumps(value), file=pipe, flush=True)
+        except BrokenPipeError:
+            pass  # the parent has stopped, and says why
         except Exception:  # noqa: BLE001 - the child must never return into the parent's code
             traceback.print_exc()
         finally:
