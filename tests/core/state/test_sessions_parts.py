@@ -6,10 +6,15 @@ from collections.abc import Callable
 
 import pytest
 
+from folkmoot.core.batch import encode_batch
+from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.state import sessions
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.events import KEPT, PendingEvents
+from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.session_end import as_many_as_fit
 from folkmoot.core.state.sessions import Results, Session, SessionTable
 from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import pack, unpack
@@ -108,7 +113,9 @@ def test_a_removed_session_counts_nowhere() -> None:
     table, one = SessionTable(), session()
     one.events = pending(EVENTS)
     one.events.drop()
+    one.blocked = {8: BlockedTask(1, 8, ((3, 1),), ((4, 1),))}
     table.add(one)
+    assert table.blocked.size == 2
     assert (table.cut, table.kept.sessions, table.leave_at) == ({1: one}, 1, 0)
     assert table.places.unused_for("") is one
     table.leave_at = 99
@@ -117,7 +124,7 @@ def test_a_removed_session_counts_nowhere() -> None:
     assert not table.places._origins
     one.events.add(9, b"late", KEPT)
     assert (table.cut, table.by_identity, table.leave_at) == ({}, {}, 0)
-    assert (table.kept.sessions, table.kept.size_bytes) == (0, 0)
+    assert (table.kept.sessions, table.kept.size_bytes, table.blocked.size) == (0, 0, 0)
 
 
 def test_the_earliest_expiry_is_known_while_most_sessions_end() -> None:
@@ -146,3 +153,18 @@ def test_payloads_are_checked(
     for fields in (None, *wrong):
         with pytest.raises(RemoteProtocolError):
             decode(pack(fields))
+
+
+def test_the_end_of_a_session_is_recorded_with_its_cause() -> None:
+    state = Multiplexer(Registry.of([]), LimitsConfig())
+    state.apply(encode_batch(1, 1, 0, [sessions.encode_open(b"secret", 1000, "client", "origin")]))
+    state.sessions.holder(1).heir = b"heir", ()
+    applied = state.apply(encode_batch(1, 2, 10**9, [sessions.encode_expire(1)]))
+    assert applied.audited[-1].details["why"] == "offered"
+    assert state.journal.ended[1].origin == "origin"
+
+
+def test_a_batch_that_has_told_its_share_tells_no_further_resource() -> None:
+    context = Multiplexer(Registry.of([]), LimitsConfig())._frame.context
+    context.told = 50
+    assert not list(as_many_as_fit(context, [1], told_max=50))
