@@ -129,7 +129,7 @@ class Runner:
         """Yield covering tests while the budget lasts, and always those of the module's own."""
         keys = {key for line in mutant.lines for key in self._covering[str(mutant.path), line]}
         for key in sorted(keys, key=self._cpu_s):
-            if budget_s > 0 or self._items[key].path.name == f"test_{mutant.path.name}":
+            if budget_s > 0 or self._items[key].path.name.startswith(f"test_{mutant.path.stem}"):
                 yield key
             budget_s -= self._cpu_s(key)
 
