@@ -25,6 +25,7 @@ from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
 from folkmoot.core.identity import NO_CLUSTER
 from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.session.queries import AdminRequest
+from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Consistency, NodeId
@@ -41,6 +42,8 @@ from tests.inputs.target import rows, target
 
 SENDER = NodeId(2)
 STEPS_MAX = 30
+OTHER_VERSION = MachineFault, MachineMissing
+"""A server stops on purpose at a command that another member admitted and it does not know."""
 
 
 class _Script(Conversation):
@@ -161,7 +164,7 @@ def member_handshake(data: bytes) -> None:
         world.run(0.03)
 
 
-@target(lambda: [pack([one]) for one in recording().frames], has_state=True)
+@target(lambda: [pack([one]) for one in recording().frames], *OTHER_VERSION, has_state=True)
 def member_to_member(data: bytes) -> None:
     """A leader and a follower each hear the frames from the other one."""
     frames = rows(data, int, bytes)[:STEPS_MAX]
@@ -178,7 +181,7 @@ def _entries() -> list[bytes]:
     return [pack([(group.kind, group.payload) for group in forwarded_groups(1)])]
 
 
-@target(_entries, RemoteProtocolError, has_state=True)
+@target(_entries, RemoteProtocolError, *OTHER_VERSION, has_state=True)
 def log_entries(data: bytes) -> None:
     """What a leader lets into the log can be applied."""
     groups = [Group(kind, 1, payload) for kind, payload in rows(data, int, bytes)]
