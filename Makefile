@@ -23,6 +23,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
+.PHONY: bugs inputs mutants load evidence
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
@@ -59,6 +60,12 @@ faults-all: FAULT = each
 faults-all: ROUNDS = 5
 faults-all: faults ## the same with every fault, five times each
 
+load: $(STAMP) ## overload, 2,000 clients at once, a stalled watcher, a million events
+	$(BIN)/python -m benchmarks.load $(ARGS)
+
+evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/evidence.md
+	$(BIN)/python -m tests.evidence $(ARGS)
+
 soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
 	$(BIN)/python -m benchmarks.soak $(ARGS)
 
@@ -72,11 +79,9 @@ fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEE
 	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(WITH),--with $(WITH))
 
-.PHONY: bugs
 bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
 	$(BIN)/python -m tests.planted $(if $(SECONDS),--seconds $(SECONDS))
 
-.PHONY: inputs mutants
 inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(PIP) install -e '.[fuzz]'
 	$(BIN)/python -m tests.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)

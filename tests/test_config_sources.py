@@ -221,4 +221,5 @@ def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:
     text = "".join(path.read_text(encoding="utf-8") for path in sources)
     names = set(re.findall(r'"(FOLKMOOT_[A-Z_]+)"', text))
     assert "FOLKMOOT_DUE" in names
-    from_environment(dict.fromkeys(names, "1"))
+    others = names - {setting.env for setting in SETTINGS.values()}
+    assert from_environment(dict.fromkeys(others, "1")) == {}
