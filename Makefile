@@ -90,7 +90,7 @@ mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, AR
 	$(BIN)/python -m tests.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 docs: $(SITE) ## build the documentation as a website, in site/
-	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict --quiet
+	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 	@echo "Open site/index.html. (While you write: $(BIN)/mkdocs serve)"
 
 notes: $(STAMP) ## show what the next release will say (see changes/README.md)

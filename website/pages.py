@@ -101,9 +101,9 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     markdown = re.sub(r"\]\((?:\.\./)*SECURITY\.md", f"]({up}threat-model.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CHANGELOG\.md", f"]({up}changelog.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)+deploy/", f"]({up}deploy/", markdown)
-    if page.file.src_uri in ("contributing.md", "threat-model.md"):
+    if page.file.src_uri in ("contributing.md", "threat-model.md", "changelog.md"):
         markdown = markdown.replace("](docs/", "](")
-    markdown = re.sub(r"\[([^]]+)\]\(LICENSE\)", r"\1", markdown)
+    markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
     return _COMMENT.sub("", markdown)
 
 
