@@ -349,6 +349,7 @@ class Multiplexer:
         yield from restore.run()
         found.index, found.time, found.epoch = restore.index, restore.time, restore.epoch
         found.levels = restore.levels
+        found._check_levels(f"the snapshot up to entry {found.index}")
         found.unix_offset = restore.unix_offset
         found.journal.begin(restore.time, restore.unix_offset)
         found._changes.begin(found.index)
@@ -409,10 +410,14 @@ class Multiplexer:
                 self.levels = fields.get("levels", {})
                 who = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
                 self._frame.applied.audited.append(Audited("members", "", who, index))
+        self._check_levels(f"entry {index}")
+
+    def _check_levels(self, where: str) -> None:
+        """Raise ConfigError where this program would apply entries otherwise than the others."""
         lacks = lacking(self.levels, self._registry.levels)
         if lacks:
             raise ConfigError(
-                f"entry {index}: {lacks}. Start this server with the release, and the machines, "
+                f"{where}: {lacks}. Start this server with the release, and the machines, "
                 "that the other members have"
             )
 

@@ -34,7 +34,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 _BROKEN_FIELDS = 9
 """A broken resource's record has the fault behind the fields of the others, which are empty."""
@@ -148,6 +148,8 @@ class Restore:
             )
         self.index, self.time, self._sessions.floor, self.epoch, *more = fields
         self.levels = more[0] if more else {}
+        if not is_dict_of(int, self.levels):
+            raise TypeError(f"levels {self.levels!r:.80}")
         self.unix_offset = more[1] if len(more) > 1 else 0
         self._sessions.policy = Policy.of(more[2:])
 

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from folkmoot.core.batch import Group, Kind, encode_batch
+from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, ConfigError
 from folkmoot.core.levels import higher, lacking, level_of
 from folkmoot.core.raft import Configuration
+from folkmoot.core.snapshot_data import RecordKind
 from folkmoot.core.state.machine import Context, Machine, Registry, command
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.restore import encode_core
 from tests.core.members import Members
 
 
@@ -125,3 +130,12 @@ def test_a_program_stops_at_the_entry_from_which_on_it_does_not_know_what_to_do(
         ConfigError, match="version 2 of machine 'steps' is in force, and 1 is known"
     ):
         mux.apply(entry)
+
+
+def test_nor_does_it_get_past_that_entry_by_a_snapshot() -> None:
+    """Reproduces a server that installed one, and went on doing what the old version did."""
+    old = Multiplexer(OLD, LimitsConfig())
+    core = encode_core(9, 0, old.sessions, 0, {"steps": 2}, 0)
+    source = Mock(index=9, records=lambda: iter([(RecordKind.CORE, 0, core)]), items=tuple)
+    with pytest.raises(ConfigError, match="version 2 of machine 'steps' is in force"):
+        list(Multiplexer.restoring(OLD, old.limits, source))
