@@ -349,7 +349,6 @@ class Multiplexer:
         yield from restore.run()
         found.index, found.time, found.epoch = restore.index, restore.time, restore.epoch
         found.levels = restore.levels
-        found._check_levels(f"the snapshot up to entry {found.index}")
         found.unix_offset = restore.unix_offset
         found.journal.begin(restore.time, restore.unix_offset)
         found._changes.begin(found.index)
@@ -363,7 +362,11 @@ class Multiplexer:
 
     def successor(self, source: SnapshotSource) -> Generator[int, None, Self]:
         """Make one from a snapshot, with the same machines and limits (see `restoring`)."""
-        return self.restoring(self._registry, self.limits, source, [*self.known_faults.values()])
+        known = [*self.known_faults.values()]
+        found = yield from self.restoring(self._registry, self.limits, source, known)
+        # The entry that raised a level may be inside of the snapshot, and is then never applied.
+        self._check_levels(found.levels, f"the snapshot up to entry {found.index}")
+        return found
 
     def snapshot(self) -> bytes:
         """Encode the whole state, to compare servers: equal states, equal bytes.
@@ -410,11 +413,11 @@ class Multiplexer:
                 self.levels = fields.get("levels", {})
                 who = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
                 self._frame.applied.audited.append(Audited("members", "", who, index))
-        self._check_levels(f"entry {index}")
+        self._check_levels(self.levels, f"entry {index}")
 
-    def _check_levels(self, where: str) -> None:
+    def _check_levels(self, levels: Levels, where: str) -> None:
         """Raise ConfigError where this program would apply entries otherwise than the others."""
-        lacks = lacking(self.levels, self._registry.levels)
+        lacks = lacking(levels, self._registry.levels)
         if lacks:
             raise ConfigError(
                 f"{where}: {lacks}. Start this server with the release, and the machines, "

@@ -138,4 +138,4 @@ def test_nor_does_it_get_past_that_entry_by_a_snapshot() -> None:
     core = encode_core(9, 0, old.sessions, 0, {"steps": 2}, 0)
     source = Mock(index=9, records=lambda: iter([(RecordKind.CORE, 0, core)]), items=tuple)
     with pytest.raises(ConfigError, match="version 2 of machine 'steps' is in force"):
-        list(Multiplexer.restoring(OLD, old.limits, source))
+        list(old.successor(source))
