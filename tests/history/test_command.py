@@ -65,3 +65,4 @@ def test_json_and_the_picture(run: Run) -> None:
     assert "&lt;k&gt;" in page
     assert "<k>" not in page
     assert page.index('<tr class="fits"') < page.index('<tr class="stuck"')
+    assert Path("p.html").stat().st_mode & 0o077 == 0, "it shows recorded values"
