@@ -16,17 +16,28 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
 
     program level   what it brought
     1               everything up to the first release; until that is out, it stays 1
+
+A machine may also gain a command, or a parameter, in the same version. So beside the levels the
+configuration lists the CALLS that all members have, each as a checksum. They change nothing of what
+an entry does, only which commands are let into the log (core/replica/machine_versions.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import zlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
 
 PROGRAM = ""
 PROGRAM_LEVEL = 1
 """The highest that this program knows."""
 
 Levels = Mapping[str, int]
+Shapes = Mapping[str, Mapping[str, Sequence[Any]]]
+"""How commands are called, by type and name: see `Operation.shape`."""
+Calls = Mapping[str, bytes]
+"""By type, the checksums of all ways to call its commands, sorted and joined."""
+_CHECKSUM_BYTES = 4
 
 
 def level_of(levels: Levels, name: str) -> int:
@@ -48,3 +59,30 @@ def lacking(levels: Levels, known: Levels) -> str:
             what = f"version {level} of machine {name!r}" if name else f"feature level {level}"
             return f"{what} is in force, and {own or 'none'} is known here"
     return ""
+
+
+def forms(commands: Mapping[str, Sequence[Any]]) -> Iterator[tuple[str, int, bytes]]:
+    """Yield each way to call a type's commands: name, count of arguments, and a checksum of the
+    name and of those arguments' types.
+    """
+    for name, (required, *kinds) in commands.items():
+        checksum = 0
+        for count, part in enumerate([name, *kinds]):
+            checksum = zlib.crc32(f"{part!a},".encode(), checksum)
+            if count >= required:
+                yield name, count, checksum.to_bytes(_CHECKSUM_BYTES)
+
+
+def calls_of(shapes: Shapes) -> Calls:
+    """Return the calls that a program with these commands has."""
+    return {name: joined({form[2] for form in forms(one)}) for name, one in shapes.items()}
+
+
+def joined(found: Iterable[bytes]) -> bytes:
+    """Return the checksums of one type as `Calls` has them."""
+    return b"".join(sorted(found))
+
+
+def checksums(data: bytes) -> set[bytes]:
+    """Undo `joined`."""
+    return {data[at : at + _CHECKSUM_BYTES] for at in range(0, len(data), _CHECKSUM_BYTES)}

@@ -23,6 +23,7 @@ from folkmoot.core.config import LimitsConfig, NodeConfig, StorageConfig
 from folkmoot.core.config import Member as MemberConfig
 from folkmoot.core.errors import NotAMember, RemoteProtocolError, StorageFull, Unavailable
 from folkmoot.core.identity import NO_CLUSTER, Identity
+from folkmoot.core.levels import Calls
 from folkmoot.core.raft import Configuration, Raft, Role, Write
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.founding import new_identity
@@ -192,7 +193,7 @@ class OneMember:
             **self.where,
         )
         identity = self.identity or attrs.evolve(
-            new_identity(config, b"directory%7d" % next(DIRECTORIES), world.levels),
+            new_identity(config, b"directory%7d" % next(DIRECTORIES), world.levels, world.calls),
             cluster_id=world.cluster_id,
             is_founded=world.cluster_id != NO_CLUSTER,
         )
@@ -308,6 +309,8 @@ class Members:
         self.registries = dict.fromkeys(range(1, count + 1), registry)
         self.limits = limits or LimitsConfig()
         self.kind = kind
+        self.calls: Calls = {}
+        """What is in force from the beginning; mostly nothing is listed, to keep entries small."""
         self.configs = tuple(
             MemberConfig(node_id=NodeId(n), peer_address=f"p{n}:1", client_address=f"c{n}:1")
             for n in range(1, count + 1)

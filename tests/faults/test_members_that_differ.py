@@ -86,10 +86,26 @@ async def test_a_command_that_a_member_lacks_is_refused_until_it_is_upgraded(thr
             await new.command("reuse")
 
 
+async def test_a_machine_that_a_member_has_never_had_is_refused_while_it_is_away(
+    three: Three,
+) -> None:
+    """Reproduces a member that was stopped by a command which was taken while it was down."""
+    async with majority(three) as cluster, three.node(3) as third:
+        await caught_up(third, cluster)
+        with pytest.raises(folkmoot.BadCommand, match="member 3 does not know version 1 of"):
+            await cluster.resource(Novelty, "new", {}).command("use")
+    async with majority(three) as cluster:
+        await cluster.map("known").set("a", 2)
+        with pytest.raises(folkmoot.BadCommand, match="member 3 is away, and may not know"):
+            await cluster.resource(Novelty, "new", {}).command("use")
+
+
 async def test_a_member_that_was_started_once_without_a_machine_holds_nobody_up(
     three: Three,
 ) -> None:
     async with majority(three) as cluster:
+        async with three.node(3, [Novelty]) as third:
+            await caught_up(third, cluster)
         async with three.node(3) as third:
             await caught_up(third, cluster)
             with pytest.raises(folkmoot.BadCommand, match="member 3 does not know version 1 of"):

@@ -10,7 +10,7 @@ import attrs
 from folkmoot.core.batch import Batch
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import Levels
+from folkmoot.core.levels import Calls, Levels
 from folkmoot.core.raft import leader
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.raft.membership import Configuration, as_of
@@ -188,9 +188,11 @@ def clusters_not_told_apart(self: Greeting, theirs: Introduction) -> None:
 
 @plants(strangers, "new_identity", part_of="ids_made_of_the_configuration")
 @plants(member, "new_identity")
-def ids_made_of_the_configuration(config: NodeConfig, _: bytes, levels: Levels) -> Identity:
+def ids_made_of_the_configuration(
+    config: NodeConfig, _: bytes, levels: Levels, calls: Calls | None = None
+) -> Identity:
     """As it was once: the servers of two clusters were the same, and so was an empty disk."""
-    new = new_identity(config, bytes(16), levels)
+    new = new_identity(config, bytes(16), levels, calls)
     return attrs.evolve(new, cluster_id=b"made of its list", is_founded=True)
 
 

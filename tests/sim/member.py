@@ -16,7 +16,7 @@ import attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, Overloaded
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import lacking
+from folkmoot.core.levels import calls_of, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.connection import ClientConnection
@@ -28,6 +28,7 @@ from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.sim.checks import Checks
@@ -269,7 +270,10 @@ class Member:
 
     def _new_identity(self) -> Identity:
         directory_id = b"directory%7d" % self.node_id
-        new = new_identity(self.config, directory_id, self.world.registry.levels)
+        registry = self.world.registry
+        # Only where releases differ: the list is larger than the logs of many runs are.
+        calls = calls_of(shapes_of(registry.machines)) if self.world.options.upgrade_rate else {}
+        new = new_identity(self.config, directory_id, registry.levels, calls)
         if self.world.options.greets:
             return new
         return attrs.evolve(new, cluster_id=CLUSTER_ID, is_founded=True)

@@ -36,9 +36,9 @@ from attrs import evolve
 from folkmoot.core.batch import Batch, Kind
 from folkmoot.core.config import Member
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, UsageError
-from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, Levels, higher, lacking, level_of
+from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, Calls, Levels, higher, lacking, level_of
 from folkmoot.core.types import NodeId
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 MEMBERS_MAX = 1024
 """More members than this in one configuration are refused when it is decoded."""
@@ -140,6 +140,8 @@ class Configuration:
     """The certificates of members that have left, in that order; the last MEMBERS_MAX are kept."""
     levels: Levels = attrs.field(factory=dict)
     """What all members know (core/levels.py). It never falls."""
+    calls: Calls = attrs.field(factory=dict, repr=False)
+    """The commands that all members have (core/levels.py). Empty: they were never listed."""
     index: int = 0
     """The entry that it came from; 0 for the bootstrap list."""
     quorums: tuple[frozenset[NodeId], ...] = attrs.field(init=False, repr=False, eq=False)
@@ -262,6 +264,8 @@ class Configuration:
             data["former"] = [list(one) for one in self.former.items()]
         if self.levels:
             data["levels"] = dict(sorted(self.levels.items()))
+        if self.calls:
+            data["calls"] = dict(sorted(self.calls.items()))
         data["members"] = [[i, *self.members[i].encode()] for i in sorted(self.members)]
         return data
 
@@ -280,7 +284,8 @@ class Configuration:
             members = {_node_id(i): MemberInfo.decode(*info) for i, *info in data["members"]}
             last_id = _node_id(data["last_id"]) if "last_id" in data else 0
             former = {_node_id(i): _text(name) for i, name in data.get("former", ())}
-            more = data.keys() - {*names, "members", "last_id", "former", "levels"}
+            calls = _calls(data.get("calls", {}))
+            more = data.keys() - {*names, "members", "last_id", "former", "levels", "calls"}
             if more or len(members) > MEMBERS_MAX:
                 raise ValueError(f"unknown fields {sorted(more)}, {len(members)} members")
             if (sets["voters"] | sets["outgoing"]) & sets["learners"]:
@@ -291,9 +296,8 @@ class Configuration:
                 raise ValueError("a member that is demoted, and is no voter that is being left")
         except (KeyError, TypeError, ValueError) as error:
             raise RemoteProtocolError(f"configuration of entry {index}: {error}") from error
-        return cls(
-            **sets, members=members, last_id=last_id, former=former, levels=levels, index=index
-        )
+        known: dict[str, Any] = {"levels": levels, "calls": calls}
+        return cls(**sets, **known, members=members, last_id=last_id, former=former, index=index)
 
     def to_payload(self) -> bytes:
         """Return the payload of a CONFIGURATION group."""
@@ -358,6 +362,12 @@ def _levels(value: object) -> dict[str, int]:
     if not all(type(name) is str and type(level) is int for name, level in value.items()):
         raise ValueError(f"levels {value!r:.80}")
     return value
+
+
+def _calls(value: Any) -> Calls:
+    if not is_dict_of(bytes, value) or len(value) > LEVELS_MAX or {*map(type, value)} - {str}:
+        raise ValueError(f"calls {value!r:.80}")
+    return dict(value)
 
 
 def _text(value: object) -> str:

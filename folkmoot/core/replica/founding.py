@@ -24,14 +24,15 @@ their directories differ, and so do their ids.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+import zlib
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import attrs
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.identity import NO_CLUSTER, Identity
-from folkmoot.core.levels import Levels
+from folkmoot.core.levels import Calls, Levels
 from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
@@ -50,6 +51,8 @@ class Introduction:
     is_founded: bool
     beginning: Mapping[str, Any] = attrs.field(factory=dict)
     """What its cluster begins with, by name; nothing once it is founded."""
+    machines: Sequence[object] = ()
+    """A checksum of the calls of each type that it begins with; none once it is founded."""
 
     @property
     def has_cluster(self) -> bool:
@@ -64,9 +67,16 @@ class Introduction:
     @classmethod
     def of(cls, identity: Identity) -> Introduction:
         """Return what the owner of a directory says."""
-        begins = {} if identity.is_founded else _beginning(identity)
         who = identity.node_id, identity.cluster_id, identity.directory_id
-        return cls(*who, identity.is_founded, begins)
+        if identity.is_founded:
+            return cls(*who, is_founded=True)
+        calls = Bootstrap.decode(identity.bootstrap).configuration.calls
+        return cls(*who, False, _beginning(identity), [_checksum(*one) for one in calls.items()])
+
+
+def _checksum(type_name: str, calls: bytes) -> int:
+    """Stand for the calls of one type in HELLO, which has no room for them all."""
+    return zlib.crc32(type_name.encode() + calls)
 
 
 def _beginning(identity: Identity) -> dict[str, Any]:
@@ -140,7 +150,13 @@ class Founding:
             node_id: attrs.evolve(one, directory_id=directories[node_id])
             for node_id, one in bootstrap.configuration.members.items()
         }
-        configuration = attrs.evolve(bootstrap.configuration, members=members)
+        # Of a type that they have differently, the first leader puts in force what they share.
+        calls = {
+            name: own
+            for name, own in bootstrap.configuration.calls.items()
+            if all(_checksum(name, own) in one.machines for one in self._heard.values())
+        }
+        configuration = attrs.evolve(bootstrap.configuration, members=members, calls=calls)
         agreed = attrs.evolve(bootstrap, configuration=configuration)
         return attrs.evolve(identity, bootstrap=agreed.encode(), cluster_id=self._cluster_id())
 
@@ -193,9 +209,11 @@ def differences(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> str:
     return "; ".join(found)
 
 
-def new_identity(config: NodeConfig, directory_id: bytes, levels: Levels) -> Identity:
-    """Return what a new directory begins with, of a program that knows these levels."""
-    return Identity(directory_id, config.node_id, Bootstrap.of(config, levels).encode())
+def new_identity(
+    config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls | None = None
+) -> Identity:
+    """Return what a new directory begins with, of a program that knows these levels and calls."""
+    return Identity(directory_id, config.node_id, Bootstrap.of(config, levels, calls).encode())
 
 
 def founded_alone(identity: Identity) -> Identity:

@@ -111,6 +111,7 @@ class Greeting:
             "info": self.own.encode(),
             "is_founded": said.is_founded,
             "beginning": said.beginning,
+            **({"machines": said.machines} if said.machines else {}),
             "started_at": self._replica.started_at,
             "election_timeout_ms": int(1000 * self._replica.config.raft.election_timeout_s),
         }
@@ -304,6 +305,7 @@ def _introduced(
     """Return what a member says of itself. Raises RemoteProtocolError where it is malformed."""
     is_founded: Any = told.get("is_founded")
     beginning: Any = told.get("beginning")
+    machines = told.get("machines", [])
     try:
         info = MemberInfo.decode(*told["info"])
         check_reachable(info.peer_address)
@@ -311,12 +313,14 @@ def _introduced(
         shapes = type(is_founded), type(beginning), len(cluster_id), len(info.directory_id)
         if shapes != (bool, dict, len(NO_CLUSTER), len(NO_CLUSTER)) or node_id < 1:
             raise ValueError(f"{shapes}")
+        if type(machines) is not list:
+            raise TypeError(f"machines {machines!r:.80}")
     except (KeyError, TypeError, ValueError, ConfigError) as error:
         raise RemoteProtocolError(
             f"member {node_id} does not say who it is: {error!r:.100}"
         ) from error
     who = NodeId(node_id), cluster_id, info.directory_id
-    return info, Introduction(*who, is_founded, beginning)
+    return info, Introduction(*who, is_founded, beginning, machines)
 
 
 def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:

@@ -3,137 +3,160 @@
 Pure: no I/O, no clock, no randomness. A server stops at an entry that creates a resource of a type
 that it does not know (`CommandRunner`), or that calls a machine as the one that it has cannot be
 called (`Resource.call`). So the server that a client is connected to refuses such a command before
-it is in the log, if it has heard from a member that does not know the type or the call.
+it is in the log, unless something speaks for each other member:
 
-    1. member 1 was started with a new machine, 2 and 3 were not yet.
-    2. a client of member 1 creates a resource of its type, or uses a command that only the new
-       version has: without this, 2 and 3 would stop.
+    its link is up      what it has said on that link (WELCOME)
+    it is not           what the configuration says is in force (core/levels.py)
 
-Each member says what it knows when another one connects to it (WELCOME), so also after each start.
-One that is away holds no client up, nor does one that was never heard: should it lack the type or
-the command when it comes back, it alone stops, and says which machine it is to be started with.
-Only if a majority was started without it the command waits for them: they would all stop. Once
-one member is known to lack it, those that were never heard count towards that majority.
+Silence says nothing, as a server that has just started cannot tell which of its commands are new:
+
+    1. members 1 and 2 of five are upgraded; 2 has reached only 1 so far.
+    2. a client of 2 uses a command that only the new version has: 3, 4 and 5 would stop.
+
+So a member that is away holds up what is new, and nothing else. Only one that goes back behind what
+is in force can meet an entry that it lacks: it stops, and says what it is to be started with.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+
+import attrs
 
 from folkmoot.core.errors import BadCommand
-from folkmoot.core.levels import Levels
+from folkmoot.core.levels import Calls, Levels, Shapes, calls_of, checksums, forms, joined, level_of
+from folkmoot.core.raft import Configuration
 from folkmoot.core.state.signature import Operation
 from folkmoot.core.types import NodeId
 
-Calls = Mapping[str, Mapping[str, Sequence[Any]]]
-"""How commands are called, by type and name: see `Operation.shape`."""
+
+@attrs.frozen
+class _Said:
+    """What a member has said of its machines."""
+
+    versions: Mapping[str, int]
+    """The highest of each type. Empty: it is an earlier release, and might know all."""
+    calls: Calls
 
 
 class MemberTypes:
-    """The machines that each other member has named last, and whether it is there."""
+    """What the other members know: by their own word, or by that of the log."""
 
-    def __init__(self, calls: Calls | None = None) -> None:
-        """`calls` are this server's own."""
-        self._others: Collection[NodeId] = ()
-        self._calls = calls or {}
-        self._known: dict[NodeId, Mapping[str, int]] = {}
-        self._called: dict[NodeId, Calls] = {}
-        self._away: set[NodeId] = set()
-        self._linked: dict[NodeId, tuple[Mapping[str, int], Calls | None]] = {}
+    def __init__(self, shapes: Shapes | None = None) -> None:
+        """`shapes` are this server's own."""
+        self._shapes = shapes or {}
+        self._own = calls_of(self._shapes)
+        self._others: Sequence[NodeId] = ()
+        self._levels: Levels = {}
+        self._in_force = self._own
+        self._linked: dict[NodeId, _Said] = {}
         """What was said on each link that is up. It is said only once, and a link may outlast a
         configuration without its member: a removal that is rolled back, or an old entry.
         """
-        self.differing: set[tuple[str, str]] = set()
-        """The commands (type, name) that some member lacks, or has otherwise. Mostly there are
-        none, and then `check_call` need not be asked.
+        self.differing: dict[tuple[str, str, int], NodeId] = {}
+        """The calls (type, command, count of arguments) that a member may lack, and which one.
+        Mostly there are none, and then `check_call` need not be asked.
         """
 
-    def follow(self, others: Collection[NodeId]) -> None:
-        """Heed these members, and no one else: the others have left."""
-        self._others = others
-        for known in (self._known, self._called):
-            for node_id in known.keys() - set(others):
-                del known[node_id]
-        self._away.intersection_update(others)
-        for node_id in sorted((self._linked.keys() & others) - self._known.keys()):
-            self.heard(node_id, *self._linked[node_id])
+    def follow(self, own: NodeId, present: Configuration, committed: Configuration) -> None:
+        """Heed what is in force, and the other members: also one whose removal may be undone."""
+        self._others = sorted({*present.members, *committed.members} - {own})
+        self._levels, self._in_force = present.levels, present.calls or self._own
         self._compare()
 
     def heard(
-        self, node_id: NodeId, versions: Mapping[str, int], calls: Calls | None = None
+        self, node_id: NodeId, versions: Mapping[str, int], shapes: Shapes | None = None
     ) -> None:
-        """Note the types of a member, each with the highest version that it knows, and its calls.
+        """Note the types of a member, each with the highest version that it knows, and calls."""
+        is_alike = not shapes or shapes == self._shapes
+        self._linked[node_id] = _Said(versions, self._own if is_alike else calls_of(shapes or {}))
+        self._compare()
 
-        One that tells none is an earlier release, and might know all.
-        """
-        self._away.discard(node_id)
-        self._linked[node_id] = versions, calls
-        if versions:
-            self._known[node_id] = versions
-        if calls:
-            self._called[node_id] = calls
+    def left(self, node_id: NodeId) -> None:
+        """Note that a member is away: it may come back with more, or with less."""
+        self._linked.pop(node_id, None)
         self._compare()
 
     def _compare(self) -> None:
-        self.differing = {
-            (type_name, name)
-            for theirs in self._called.values()
-            if theirs != self._calls
-            for type_name in self._calls.keys() & theirs.keys()
-            for name, shape in self._calls[type_name].items()
-            if theirs[type_name].get(name) != shape
-        }
+        self.differing = {}
+        for node_id in self._others:
+            said = self._linked.get(node_id)
+            theirs = self._in_force if said is None else said.calls
+            for type_name, own in self._own.items():
+                # One without the type has stopped where the resource was made: see `check`.
+                known = theirs.get(type_name, self._in_force.get(type_name, b""))
+                if known != own:
+                    self._note_lacking(node_id, type_name, checksums(known))
+
+    def _note_lacking(self, node_id: NodeId, type_name: str, known: set[bytes]) -> None:
+        for name, count, checksum in forms(self._shapes[type_name]):
+            if checksum not in known:
+                self.differing.setdefault((type_name, name, count), node_id)
+
+    def _said_by_all(self) -> list[_Said] | None:
+        """Return what the others say; None while one is away, or does not tell."""
+        said = [self._linked[node_id] for node_id in self._others if node_id in self._linked]
+        return said if sum(bool(one.versions) for one in said) == len(self._others) else None
 
     def known_by_all(self, own: Levels) -> Levels:
         """Return what every member knows; nothing while one of them is away: it may come back with
         an earlier version.
         """
-        if not self._known.keys() - self._away >= set(self._others):
+        said = self._said_by_all()
+        if said is None:
             return {}
-        known = [self._known[node_id] for node_id in self._others]
         return {
-            name: min([level, *(one.get(name, 0) for one in known)]) for name, level in own.items()
+            name: min([level, *(one.versions.get(name, 0) for one in said)])
+            for name, level in own.items()
         }
 
-    def left(self, node_id: NodeId) -> None:
-        """Note that a member is away: it may know more when it comes back."""
-        self._away.add(node_id)
-        self._linked.pop(node_id, None)
+    def calls_due(self, present: Calls) -> Calls:
+        """Return which calls are to be in force, where `present` are.
+
+        One comes when all members have it, and goes when none has: were it to go with the first
+        member that is started without it by mistake, those who use it would be held up.
+        """
+        said = self._said_by_all()
+        if said is None or not present:
+            return present
+        members = [self._own, *(one.calls for one in said)]
+        if members.count(self._own) == len(members):
+            return self._own
+        due = {}
+        for type_name in sorted({name for one in members for name in one}):
+            each = [checksums(one.get(type_name, b"")) for one in members]
+            if type_name in present or all(type_name in one for one in members):
+                kept = checksums(present.get(type_name, b"")) & set.union(*each)
+                due[type_name] = joined(kept | set.intersection(*each))
+        return due
 
     def check(self, type_name: str, version: int) -> None:
-        """Raise BadCommand where a member is known not to know a type, or that version of it."""
-        lacking = [
-            node_id
-            for node_id, versions in sorted(self._known.items())
-            if versions.get(type_name, 0) < version
-        ]
-        self._refuse(lacking, f"version {version} of resource type {type_name!r}")
+        """Raise BadCommand where a member may not know a type, or that version of it."""
+        in_force = level_of(self._levels, type_name) if type_name in self._in_force else 0
+        for node_id in self._others:
+            said = self._linked.get(node_id)
+            if said is None:
+                is_lacking = in_force < version
+            else:
+                is_lacking = bool(said.versions) and said.versions.get(type_name, 0) < version
+            if is_lacking:
+                raise self._refusal(node_id, f"version {version} of resource type {type_name!r}")
 
     def check_call(self, type_name: str, command: Operation, args: Sequence[object]) -> None:
-        """Raise BadCommand where a member is known not to have a command, or not for such `args`.
+        """Raise BadCommand where a member may not have a command, or not for such `args`.
 
         One that has it with fewer arguments takes the calls that need no more.
         """
-        if (type_name, command.name) not in self.differing:
-            return
-        ours, count = command.shape(), len(args)
-        lacking = []
-        for node_id, calls in sorted(self._called.items()):
-            theirs = calls.get(type_name, {command.name: ours}).get(command.name)
-            if not theirs or theirs[0] > count or theirs[1 : count + 1] != ours[1 : count + 1]:
-                lacking.append(node_id)
-        self._refuse(lacking, f"this call of {command.name!r} of resource type {type_name!r}")
+        node_id = self.differing.get((type_name, command.name, len(args)))
+        if node_id is not None:
+            if type_name not in self._in_force:
+                self.check(type_name, 1)  # where all of it is missing, that says more
+            what = f"this call of {command.name!r} of resource type {type_name!r}"
+            raise self._refusal(node_id, what)
 
-    def _refuse(self, lacking: list[NodeId], what: str) -> None:
-        """Raise BadCommand where the members that lack something would have to stop at it."""
-        if not lacking:
-            return
-        may_lack = len(lacking) + len(self._others - self._known.keys())
-        if self._away.issuperset(lacking) and 2 * may_lack <= len(self._others):
-            return
-        node_id = min(set(lacking) - self._away, default=lacking[0])
-        raise BadCommand(
-            f"member {node_id} does not know {what}: "
+    def _refusal(self, node_id: NodeId, what: str) -> BadCommand:
+        how = "does not know" if node_id in self._linked else "is away, and may not know"
+        return BadCommand(
+            f"member {node_id} {how} {what}: "
             "start it with the machine that this server has (--machine)"
         )

@@ -179,15 +179,21 @@ class MemberChanges:
         replica, present = self._replica, self._replica.raft.configuration
         known = replica.member_types.known_by_all(replica.multiplexer.directory.types.levels)
         levels = higher(present.levels, known)
-        if levels == present.levels:
+        calls = replica.member_types.calls_due(present.calls)
+        if levels == present.levels and calls == present.calls:
             return False
         raised = [
             f"version {level} of machine {name!r}" if name else f"feature level {level}"
             for name, level in levels.items()
             if level != present.levels.get(name)
         ]
-        text = f"all members know {', '.join(raised)}: in force from now on"
-        return self._begin(attrs.evolve(present, levels=levels), text, now)
+        raised += [
+            f"other commands of machine {name!r}"
+            for name, listed in sorted(calls.items())
+            if listed != present.calls.get(name) and levels.get(name) == present.levels.get(name)
+        ]
+        text = f"all members know {', '.join(raised)}: in force from now on" if raised else ""
+        return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 
     def _replace_lost(self, now: float) -> bool:
         """Put a learner in the place of a voter that was not heard of for long."""

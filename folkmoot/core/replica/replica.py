@@ -165,6 +165,7 @@ class Replica:
         )
         self.reads = ReadQueue()
         self.member_types = MemberTypes(multiplexer.directory.calls())
+        self.member_types.follow(self.node_id, raft.configuration, raft.committed_configuration)
         self.gatekeeper = Gatekeeper(self)
         self.clients = Clients(self)
         self.trace: Callable[[Any], None] = lambda event: None

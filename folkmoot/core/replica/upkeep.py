@@ -150,9 +150,10 @@ class Upkeep:
         replica = self._replica
         raft, standing, node_id = replica.raft, replica.standing, replica.node_id
         present = raft.configuration
+        if present is not self._followed or self._is_waiting:
+            replica.member_types.follow(node_id, present, raft.committed_configuration)
         if present is not self._followed:
             self._followed = present
-            replica.member_types.follow(present.members.keys() - {node_id})
             replica.peers.follow(present)
             if not present.is_joint:
                 replica.clients.members_changed()

@@ -37,7 +37,7 @@ from folkmoot.core.client_frames import SMALL_BYTES_MAX
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError, StorageError
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import lacking
+from folkmoot.core.levels import calls_of, lacking
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.founding import founded_alone, new_identity
@@ -57,6 +57,7 @@ from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
@@ -180,12 +181,12 @@ class Server:
         if not config.is_embedded:
             check_reachable(config.member().peer_address)
             check_reachable(config.member().client_address)
-        identity = new_identity(config, self.rng.randbytes(16), self._registry.levels)
+        levels, calls = self._registry.levels, calls_of(shapes_of(self._registry.machines))
+        identity = new_identity(config, self.rng.randbytes(16), levels, calls)
         found = None
         if manifest.NAME in self._files.list():
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and is_unused(self._files):
-            levels = self._registry.levels
             await check_free(self.transport, config)
             return await join(self.transport, config, identity.directory_id, levels)
         if found is None or found.is_blank:

@@ -21,7 +21,7 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.levels import Levels, higher
+from folkmoot.core.levels import Calls, Levels, higher
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack
@@ -40,10 +40,11 @@ class Bootstrap:
     """The ids of clusters that lost their majority, and go on as this one (see `recover`)."""
 
     @classmethod
-    def of(cls, config: NodeConfig, levels: Levels) -> Bootstrap:
+    def of(cls, config: NodeConfig, levels: Levels, calls: Calls | None = None) -> Bootstrap:
         """Return what a member's configuration says, and its program knows."""
         members = config.members or (config.member(),)
-        first = attrs.evolve(Configuration.bootstrap(members), levels=higher({}, levels))
+        first = Configuration.bootstrap(members)
+        first = attrs.evolve(first, levels=higher({}, levels), calls=calls or {})
         return cls(first, replicated_limits(config.limits), config.cluster)
 
     def encode(self) -> bytes:

@@ -28,6 +28,7 @@ import attrs
 from folkmoot.core.batch import Batch, encode_batch
 from folkmoot.core.config import Member, replicated_limits
 from folkmoot.core.errors import StorageCorrupt
+from folkmoot.core.levels import calls_of
 from folkmoot.core.log_write import LogPoint
 from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.bootstrap import Bootstrap
@@ -81,7 +82,8 @@ def beginning(
     assert 1 <= bump <= BUMP_MAX, f"a bump of {bump}"
     first = LogPoint(point.index + bump, point.term, point.log_time)
     epoch = table.epoch + 1
-    configuration = attrs.evolve(Configuration.bootstrap(members), levels=state.levels)
+    calls = calls_of(state.directory.calls())
+    configuration = attrs.evolve(Configuration.bootstrap(members), levels=state.levels, calls=calls)
     core = encode_core(
         first.index, state.time, state.sessions, state.epoch, state.levels, state.unix_offset
     )

@@ -469,11 +469,7 @@ class Directory(PolicyCommands):
 
     def calls(self) -> dict[str, dict[str, _Plain]]:
         """Say how the commands of each type are called here, the directory's own among them."""
-        kinds = {**self.types.commands, self.type_name: self.commands}
-        return {
-            type_name: {name: command.shape() for name, command in commands.items()}
-            for type_name, commands in kinds.items()
-        }
+        return shapes_of(self.types.machines)
 
     def machines(self) -> dict[str, object]:
         """Say which types are known here, and how their commands are called: for other members."""
@@ -770,3 +766,11 @@ def _row(resource: Resource) -> Row:
         len(resource.sessions),
     )
     return row if fault is None else (*row, str(fault))
+
+
+def shapes_of(machines: Mapping[str, type[Machine]]) -> dict[str, dict[str, _Plain]]:
+    """Say how the commands of these types are called, and those of the directory."""
+    return {
+        type_name: {name: command.shape() for name, command in kind.commands.items()}
+        for type_name, kind in {**machines, Directory.type_name: Directory}.items()
+    }

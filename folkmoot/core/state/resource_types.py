@@ -42,7 +42,7 @@ class ResourceTypes:
     """
 
     def __init__(self, registry: Registry, limits: LimitsConfig) -> None:
-        self._machines = registry.machines
+        self.machines = registry.machines
         self.levels = registry.levels
         """The highest version of each type that this server knows, and its own level."""
         self._check_name = Size("name_bytes_max", least=1).under(limits)
@@ -69,12 +69,12 @@ class ResourceTypes:
         found = self.commands[type_name].get(name)
         if found is None:
             where = f"{type_name} {resource_name!r}"
-            raise unknown(where, self._machines[type_name], name, "command")
+            raise unknown(where, self.machines[type_name], name, "command")
         return found
 
     def action_of(self, type_name: str, name: str) -> str | None:
         """Return the right that an operation needs; None: there is no such operation."""
-        kind = self._machines.get(type_name)
+        kind = self.machines.get(type_name)
         return None if kind is None else kind.actions.get(name)
 
     def may_store(self, type_name: str, name: str, args: list[object]) -> bool:
@@ -88,12 +88,12 @@ class ResourceTypes:
 
     def can_be_tried(self, type_name: str) -> bool:
         """Whether a command of this type can be done together with others, if the type is known."""
-        kind = self._machines.get(type_name)
+        kind = self.machines.get(type_name)
         return kind is None or kind.can_be_tried
 
     def check_type(self, type_name: str, version: int) -> None:
         """Raise UnknownType for a type, or a version of it, that this server does not know."""
-        kind = self._machines.get(type_name)
+        kind = self.machines.get(type_name)
         if kind is None:
             raise UnknownType(
                 f"no resource type {type_name[:64]!r} is registered on the servers: "
@@ -112,7 +112,7 @@ class ResourceTypes:
 
         It gets a configuration of its own: it may take out of it what it has read.
         """
-        machine = self._machines[type_name](unpack(pack(config)))
+        machine = self.machines[type_name](unpack(pack(config)))
         machine.commands, machine.queries = self.commands[type_name], self._queries[type_name]
         return machine
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.admission import admitted, doubts
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.state.machine import Registry
@@ -14,6 +15,7 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resource_types import CONFIG_BYTES_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
+from tests.core.replica.test_machine_versions import configuration, of_three
 from tests.core.scratch import Client, Log
 
 LIMITS = LimitsConfig(key_bytes_max=10, value_bytes_max=100, name_bytes_max=20)
@@ -171,10 +173,10 @@ def test_a_frame_in_which_all_is_right_is_taken_as_it_came() -> None:
 def test_a_new_resource_must_be_of_a_type_that_all_members_know() -> None:
     log, client = world()
     client.do(MAP, "clear")
-    members = MemberTypes()
+    members = of_three(log)
     new: list[Any] = [["n", "map", 1, {}], "clear", []]
     operations = [new, [MAP, "clear", []], [0, "open", ["n", "map", 1, {}]]]
-    assert doubts(operations, log.mux, members) == {}, "nobody was heard"
+    assert doubts(operations, log.mux, members) == {}, "nobody was heard, and it is in force"
     members.heard(NodeId(2), {"map": 1, "lock": 2})
     members.heard(NodeId(3), {})
     assert doubts(operations, log.mux, members) == {}, "3 is of a release that does not tell"
@@ -182,48 +184,23 @@ def test_a_new_resource_must_be_of_a_type_that_all_members_know() -> None:
     found = doubts(operations, log.mux, members)
     assert sorted(found) == [0, 2], "what exists may be used"
     assert str(found[0]).startswith("member 3 does not know version 1 of resource type 'map'")
-    members.heard(NodeId(3), {"map": 2})
-    assert doubts(operations, log.mux, members) == {}, "it was started again"
-
-
-def test_a_member_that_is_away_refuses_no_type_but_a_majority_does() -> None:
-    log, _ = world()
-    new: list[Any] = [["n", "map", 1, {}], "clear", []]
-    members = MemberTypes()
-    members.follow([NodeId(2), NodeId(3)])
-    members.heard(NodeId(2), {"lock": 1})
-    members.heard(NodeId(3), {"map": 1})
-    assert doubts([new], log.mux, members), "it is there"
-    members.left(NodeId(2))
-    assert doubts([new], log.mux, members) == {}, "it was started for a moment"
-    members.heard(NodeId(3), {"lock": 1})
-    found = doubts([new], log.mux, members)
-    assert str(found[0]).startswith("member 3 does not know"), "the one that is there is named"
     members.left(NodeId(3))
-    assert doubts([new], log.mux, members), "both would stop when they come back"
-
-
-def test_members_that_were_never_heard_may_complete_a_majority_that_lacks_a_type() -> None:
-    """Reproduces the first upgraded server of three, whose client stopped both others."""
-    log, _ = world()
-    new: list[Any] = [["n", "map", 1, {}], "clear", []]
-    members = MemberTypes()
-    members.follow([NodeId(2), NodeId(3)])
-    members.heard(NodeId(2), {"lock": 1})
-    members.left(NodeId(2))
-    assert doubts([new], log.mux, members), "member 3 may be as old as member 2"
-    members.heard(NodeId(3), {"map": 1})
-    assert doubts([new], log.mux, members) == {}
+    assert doubts(operations, log.mux, members) == {}, "it was started so for a moment"
 
 
 def test_a_member_whose_removal_is_rolled_back_is_known_as_before() -> None:
     """Reproduces a version that never came into force: the link stayed, so no WELCOME came."""
     members = MemberTypes()
-    members.follow([NodeId(2)])
+    alone, both = configuration(1), configuration(2)
+    members.follow(NodeId(1), both, both)
     members.heard(NodeId(2), {"map": 2})
-    members.follow([])
-    members.follow([NodeId(2)])
-    assert members.known_by_all({"map": 2}) == {"map": 2}
+    members.follow(NodeId(1), alone, both)
+    with pytest.raises(BadCommand, match="member 2 does not know version 3"):
+        members.check("map", 3)
+    members.follow(NodeId(1), alone, alone)
+    members.check("map", 3)
+    members.follow(NodeId(1), both, both)
+    assert members.known_by_all({"map": 3}) == {"map": 2}
 
 
 def test_limits_are_those_of_the_cluster_for_what_is_restored_too() -> None:

@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
+import attrs
 import pytest
 
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.levels import calls_of
+from folkmoot.core.raft import Configuration
 from folkmoot.core.replica.admission import admitted, doubts
+from folkmoot.core.replica.founding import Founding, Introduction, new_identity
 from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.state.signature import Count
 from folkmoot.core.types import NodeId
 from tests.core.members import Members
@@ -78,7 +85,7 @@ def test_a_member_whose_machine_cannot_be_called_so_stops_alone(
         client.send(operation)
 
 
-def test_a_member_that_was_away_stops_until_it_has_the_new_machine() -> None:
+def test_a_member_that_goes_back_behind_what_is_in_force_stops_until_it_is_upgraded() -> None:
     world = Members(3, registry=NEW)
     world.start()
     world.open()
@@ -99,6 +106,110 @@ def test_a_member_that_was_away_stops_until_it_has_the_new_machine() -> None:
     world.settle()
 
 
+class Other(Sum):
+    type_name = "other"
+
+
+class Second(Sum):
+    type_version = 2
+
+
+def _founded_with_the_old(count: int) -> Members:
+    world = Members(count, registry=OLD)
+    world.calls = calls_of(shapes_of(OLD.machines))
+    world.start()
+    world.elect()
+    return world
+
+
+def _start_with(world: Members, node_id: int, registry: Registry) -> None:
+    world[node_id].kill()
+    world.registries[node_id] = registry
+    world.start(node_id)
+
+
+def _is_taken(world: Members, node_id: int, operation: list[Any]) -> bool:
+    replica = world[node_id].replica
+    return not doubts([operation], replica.multiplexer, replica.member_types)
+
+
+@pytest.mark.parametrize(
+    ("new", "operation"),
+    [
+        (NEW, [SUM, "double", []]),
+        (NEW, [SUM, "add", [[1], 2]]),
+        (Registry.of([Sum, Other]), [named("o", "other"), "add", [[1]]]),
+        (Registry.of([Second]), [["s", "sum", 2, {}], "add", [[1]]]),
+    ],
+    ids=["command", "parameter", "type", "version"],
+)
+def test_what_is_new_is_taken_once_the_log_says_that_all_have_it(
+    new: Registry, operation: list[Any]
+) -> None:
+    """Reproduces the second upgraded server of five, which had heard only the first: a command of
+    its client stopped the three others.
+    """
+    world = _founded_with_the_old(5)
+    _start_with(world, 1, new)
+    for node_id in (3, 4, 5):
+        world[node_id].kill()
+    _start_with(world, 2, new)
+    world.run(1.0)
+    assert not _is_taken(world, 2, operation)
+    assert _is_taken(world, 2, [SUM, "add", [[1]]]), "what was there before goes on"
+    for node_id in (3, 4, 5):
+        _start_with(world, node_id, new)
+    world.run(5.0)
+    for node_id in (1, 3, 4, 5):
+        world[node_id].kill()
+    _start_with(world, 2, new)
+    assert _is_taken(world, 2, operation), "it has heard nobody, and its log says so"
+
+
+def test_a_command_stays_in_force_until_no_member_has_it() -> None:
+    """Else one member that is started with too little holds all up; or, were it to stay for good,
+    a second attempt at an upgrade that was taken back would be unguarded.
+    """
+    world = _founded_with_the_old(3)
+    old, new = world.calls, calls_of(shapes_of(NEW.machines))
+    more = Registry.of([Doubled, Other])
+    for registry, before, after in (
+        (NEW, old, new),
+        (OLD, new, old),
+        (more, old, calls_of(shapes_of(more.machines))),
+        (NEW, calls_of(shapes_of(more.machines)), new),
+    ):
+        for node_id in (1, 2, 3):
+            assert world.leader.replica.raft.configuration.calls == before
+            _start_with(world, node_id, registry)
+            world.run(3.0)
+        assert world.leader.replica.raft.configuration.calls == after
+
+
+def test_first_members_with_different_machines_begin_with_what_they_share() -> None:
+    config = NodeConfig(members=Members(2).configs)
+    both = Registry.of([Sum, Other])
+    identities = [
+        new_identity(
+            attrs.evolve(config, node_id=NodeId(node_id)),
+            b"directory%7d" % node_id,
+            {},
+            calls_of(shapes_of(registry.machines)),
+        )
+        for node_id, registry in enumerate([both, Registry.of([Doubled, Other])], 1)
+    ]
+    for _ in range(2):  # the second hears what the first has stored, not what it began with
+        founding = Founding(identities.pop(0))
+        founding.heard(Introduction.of(identities[0]))
+        agreed = founding.next()
+        assert agreed is not None
+        identities.append(agreed)
+        assert Bootstrap.decode(agreed.bootstrap).configuration.calls.keys() == {
+            "directory",
+            "other",
+        }
+
+
 def test_a_bound_that_became_smaller_takes_nothing_back() -> None:
     """Reproduces 8,000 acknowledged keys that were gone at the next start, as a release had lowered
     how many a command may have.
@@ -116,7 +227,7 @@ def test_what_a_member_does_not_know_is_refused_before_it_is_in_the_log() -> Non
     log = Log(registry=NEW)
     client = log.client()
     resource_id = client.do(SUM, "add", [5])[0]
-    members = of_three(log)
+    members = of_three(log, in_force=OLD)
     operations: list[Any] = [
         [resource_id, "double", []],
         [SUM, "double", []],
@@ -133,7 +244,9 @@ def test_what_a_member_does_not_know_is_refused_before_it_is_in_the_log() -> Non
     assert str(found[0]).startswith("member 3 does not know this call of 'double' of resource type")
     assert sorted(doubts([operations[0]] * 9, log.mux, members)) == [*range(9)]
     members.left(NodeId(3))
-    assert doubts(operations, log.mux, members) == {}, "it may have been upgraded meanwhile"
+    found = doubts(operations, log.mux, members)
+    assert sorted(found) == [0, 1, 2], "it may come back as it was"
+    assert str(found[0]).startswith("member 3 is away, and may not know this call of 'double'")
     members.heard(NodeId(3), **told(NEW))
     assert not members.differing
 
@@ -143,10 +256,6 @@ def test_what_exists_is_asked_for_in_a_version_that_all_members_know(by_name: bo
     """It may be deleted before the command is applied, which then made it anew in a version that
     stopped all members that were still to be upgraded.
     """
-
-    class Second(Sum):
-        type_version = 2
-
     log = Log(registry=Registry.of([Second]))
     client = log.client()
     client.do(SUM, "add", [5])
@@ -181,14 +290,20 @@ def test_a_broken_resource_is_asked_nothing_that_a_sound_one_could_not_answer() 
     assert list(doubts(operations, log.mux, MemberTypes())) == [0]
 
 
-def of_three(log: Log) -> MemberTypes:
+def configuration(count: int) -> Configuration:
+    return Configuration.bootstrap(Members(count).configs)
+
+
+def of_three(log: Log, in_force: Registry | None = None) -> MemberTypes:
     """What a server with the machines of `log` knows of two others."""
     members = MemberTypes(log.mux.directory.calls())
-    members.follow([NodeId(2), NodeId(3)])
+    calls = calls_of(shapes_of(in_force.machines)) if in_force else {}
+    present = attrs.evolve(configuration(3), calls=calls)
+    members.follow(NodeId(1), present, present)
     return members
 
 
 def told(registry: Registry) -> dict[str, Any]:
     """What a member with these machines says of them."""
     machines = Log(registry=registry).mux.directory.machines()
-    return {"versions": machines["types"], "calls": machines["calls"]}
+    return {"versions": machines["types"], "shapes": machines["calls"]}

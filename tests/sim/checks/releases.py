@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.batch import FLAG_CONFIGURATION, Batch
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.types import NodeId
@@ -25,6 +25,12 @@ class OneVersionAtATime(Checker):
     )
     version: int = 1
     upgraded: set[NodeId] = attrs.field(factory=set)
+    members: set[NodeId] = attrs.field(init=False)
+    """Those of the last configuration that was applied."""
+
+    @members.default
+    def _first_members(self) -> set[NodeId]:
+        return {NodeId(number + 1) for number in range(self.world.options.nodes)}
 
     def booted(self, member: Member, batches: list[Batch]) -> None:
         if member.has_new_release:
@@ -32,26 +38,25 @@ class OneVersionAtATime(Checker):
 
     def step(self, step: Step) -> None:
         version, index = step.multiplexer.levels.get("till", 1), step.batch.last_index
+        if step.batch.flags & FLAG_CONFIGURATION:
+            self.members = {*from_batch(step.batch).members}
         if version < self.version:
             self.fail(f"the version falls to {version} at {index}")
         if version > self.version:
             self.world.trace.count("versions raised amid faults", not self.world.is_healing)
-            if behind := sorted(from_batch(step.batch).members.keys() - self.upgraded):
+            if behind := sorted(self.members - self.upgraded):
                 self.fail(f"the version rises at {index}, and servers {behind} have never run it")
         self.version = version
         for done in (one for one in step.done if one.kind == "till"):
             if done.operation[1] == "sell" and done.value != version:
                 self.fail(f"under version {version}: {done}")
             if done.operation[1] == "refund":
-                self._check_majority(done.index)
+                self._check_new_command(done.index)
 
-    def _check_majority(self, index: int) -> None:
-        """Of three servers, at most one stops at a new command. For five that is not promised: a
-        server that has just started may have heard the leader alone.
-        """
-        options = self.world.options
-        if options.nodes == 3 and not options.member_rate and len(self.upgraded) < 2:
-            self.fail(f"a majority will stop at the new command in entry {index}")
+    def _check_new_command(self, index: int) -> None:
+        """No member stops at a new command, unless it has gone back to the old release."""
+        if behind := sorted(self.members - self.upgraded):
+            self.fail(f"servers {behind} have never run the new command in entry {index}")
 
     def answered(self, client: SimClient, call: Call) -> None:
         if call.target.type_name != "till":
