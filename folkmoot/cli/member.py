@@ -6,7 +6,8 @@ the newcomer caught up. To stop looking (Ctrl-C) does not undo the change, which
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import attrs
@@ -21,6 +22,7 @@ from folkmoot.core.errors import (
     FolkmootError,
     NoLeader,
     NotLeader,
+    OutcomeUnknown,
     Unavailable,
     UsageError,
 )
@@ -174,33 +176,53 @@ async def _change(options: Options, change: Change) -> int:
 async def _begin(options: Options, view: ClusterView, change: Change) -> int:
     """Ask the leader for a change until it begins it: first, those who are to vote must answer.
 
-    Returns the entry that begins it.
+    Returns the entry that begins it. Once a request has had no answer, whatever goes wrong is
+    OutcomeUnknown: that request may have begun it.
     """
     import anyio
 
     from folkmoot.cli.members import ask
 
     give_up_at = anyio.current_time() + options.timeout
-    while True:
-        try:
-            leader, question = _leader(view), (change.node, _entry(view), *change.arguments)
-            entry = await ask(leader, change.operation, *question, timeout_s=options.timeout)
-            if entry:
-                return int(entry)
-            if anyio.current_time() >= give_up_at:
-                raise Unavailable("a majority of those who are to vote does not answer the leader")
-        except ConditionFailed:
-            former, view = _parts(view), await _look(options)
-            if _parts(view) != former or anyio.current_time() >= give_up_at:
-                raise
-            # A member has said something new of itself: what was decided still holds.
-        except (NotLeader, NoLeader, ConnectionLost):  # another one is about to lead
-            view = await _look(options)
-            if not view.has_majority:
-                _leader(view)
-            if anyio.current_time() >= give_up_at:
-                raise
-        await anyio.sleep(ASK_AGAIN_S)
+    with ExitStack() as in_doubt:
+        while True:
+            try:
+                leader, question = _leader(view), (change.node, _entry(view), *change.arguments)
+                entry = await ask(leader, change.operation, *question, timeout_s=options.timeout)
+                if entry:
+                    return int(entry)
+                if anyio.current_time() >= give_up_at:
+                    text = "a majority of those who are to vote does not answer the leader"
+                    raise Unavailable(text)
+            except ConditionFailed:
+                former, view = _parts(view), await _look(options)
+                if _parts(view) != former or anyio.current_time() >= give_up_at:
+                    raise
+                # A member has said something new of itself: what was decided still holds.
+            except (NotLeader, NoLeader, ConnectionLost) as error:  # another one is about to lead
+                is_unanswered, before = isinstance(error, ConnectionLost), _entry(view)
+                if is_unanswered:
+                    in_doubt.enter_context(_may_have_begun())
+                view = await _look(options)
+                found = next((row for row in _rows(view) if row["node_id"] == change.node), None)
+                if is_unanswered and _entry(view) > before and change.done(found):
+                    return _entry(view)
+                if not view.has_majority:
+                    _leader(view)
+                if anyio.current_time() >= give_up_at:
+                    raise
+            await anyio.sleep(ASK_AGAIN_S)
+
+
+@contextmanager
+def _may_have_begun() -> Iterator[None]:
+    """Let no error say that nothing was applied: a change goes on without this program."""
+    try:
+        yield
+    except FolkmootError as error:
+        if error.applied != "no":
+            raise
+        raise OutcomeUnknown(f"the change may still come about: {error}") from error
 
 
 async def _add(options: Options, address: str, replaces: int | None, *, reader: bool) -> int:
@@ -244,7 +266,8 @@ async def _until(
     """Look again and again until a change is over; say meanwhile how far it is.
 
     `entry` began it, if this program did. It may be lost with its leader: then the members that are
-    returned are older than that.
+    returned are older than that. Raises OutcomeUnknown where nobody leads for too long, or the
+    change is overtaken.
     """
     import anyio
 
@@ -256,7 +279,8 @@ async def _until(
         except FolkmootError as error:  # another leader is about to go on with it
             text = str(error)
             if anyio.current_time() >= led_at + options.timeout:
-                raise
+                with _may_have_begun():
+                    raise
         else:
             led_at = anyio.current_time()
             found = next((row for row in _rows(view) if is_meant(row)), None)
@@ -270,7 +294,7 @@ async def _until(
                 if is_left or (_entry(view) >= entry > 0 and found and not found["joining"]):
                     news = [text for _, about, text in state["news"] if about == seen]
                     said = "has left" if is_left else "was changed by somebody else meanwhile"
-                    raise Unavailable(news[-1] if news else f"member {seen} {said}")
+                    raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
             text = f"member {found['node_id']}: {found['state']}" if found else ""
             text = text or (f"member {seen} leaves" if seen or entry else "it has not come")
         if text != said:

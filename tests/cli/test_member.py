@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Sequence
 from typing import Any
 
 import anyio
@@ -10,7 +10,14 @@ import pytest
 
 from folkmoot.cli import member, members
 from folkmoot.cli.options import Options
-from folkmoot.core.errors import ConditionFailed, OtherCluster, Unavailable
+from folkmoot.core.errors import (
+    BadCommand,
+    ConditionFailed,
+    ConnectionLost,
+    NoLeader,
+    OtherCluster,
+    OutcomeUnknown,
+)
 from folkmoot.views.members import ClusterView, merge
 
 
@@ -43,14 +50,20 @@ def view(index: int, commit_index: int, *, voter: bool, news: str = "") -> Clust
 
 
 def demote(
-    monkeypatch: pytest.MonkeyPatch, views: list[ClusterView], entries: list[int | Exception]
+    monkeypatch: pytest.MonkeyPatch,
+    views: Sequence[ClusterView | Exception],
+    entries: list[int | Exception],
+    timeout_s: float = 10.0,
 ) -> list[Any]:
     """Demote member 2 while the cluster says all that; return what was asked."""
     asked: list[Any] = []
-    coming: Iterator[ClusterView] = iter(views)
+    coming = iter(views)
 
     async def look(options: Options) -> ClusterView:
-        return next(coming)
+        found = next(coming)
+        if isinstance(found, Exception):
+            raise found
+        return found
 
     async def ask(address: str, *question: Any, timeout_s: float) -> int:
         asked.append(question)
@@ -63,7 +76,9 @@ def demote(
     monkeypatch.setattr(members, "ask", ask)
     monkeypatch.setattr(member, "POLL_S", 0)
     change = member.Change("demote_member", 2, (False,), lambda row: not (row and row["voter"]))
-    anyio.run(member._change, Options(), change)
+    options = Options()
+    options.timeout = timeout_s
+    anyio.run(member._change, options, change)
     return asked
 
 
@@ -96,8 +111,39 @@ def test_what_a_member_says_of_itself_does_not_refuse_a_change(
 
 def test_a_change_that_another_operator_undoes_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
     views = [view(5, 40, voter=True), view(70, 71, voter=True)]
-    with pytest.raises(Unavailable, match="member 2 was changed by somebody else meanwhile"):
+    with pytest.raises(OutcomeUnknown, match="member 2 was changed by somebody else meanwhile"):
         demote(monkeypatch, views, [41])
+
+
+@pytest.mark.parametrize("error", [NoLeader("none leads"), ConnectionLost("no server answers")])
+def test_a_change_that_has_begun_is_never_said_not_to_be_applied(
+    monkeypatch: pytest.MonkeyPatch, error: Exception
+) -> None:
+    """Reproduces "nothing was applied: it is safe to try again" where the majority was lost in the
+    middle of a change, which the next leader then completes.
+    """
+    with pytest.raises(OutcomeUnknown, match=f"may still come about: {error}"):
+        demote(monkeypatch, [view(5, 40, voter=True), error], [41], timeout_s=0)
+
+
+def test_a_change_whose_answer_was_lost_is_found_to_be_done(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It was asked for again, and refused: "member 2 does not vote"."""
+    views = [view(5, 40, voter=True), view(42, 43, voter=False), view(42, 43, voter=False)]
+    answers: list[int | Exception] = [ConnectionLost("no answer"), BadCommand("it does not vote")]
+    assert len(demote(monkeypatch, views, answers)) == 1
+
+
+@pytest.mark.parametrize(
+    ("first", "expected"),
+    [(ConnectionLost("no answer"), OutcomeUnknown), (NoLeader("none leads"), BadCommand)],
+)
+def test_a_refusal_says_nothing_of_an_earlier_request_without_an_answer(
+    monkeypatch: pytest.MonkeyPatch, first: Exception, expected: type[Exception]
+) -> None:
+    with pytest.raises(expected, match="refused"):
+        demote(monkeypatch, [view(5, 40, voter=True)] * 2, [first, BadCommand("refused")])
 
 
 def test_addresses_of_two_clusters_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
