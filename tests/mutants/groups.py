@@ -52,7 +52,8 @@ _GROUPS = (
         _files("folkmoot/core/storage/", "hard_state manifest recovery segment segmented_log"),
         _files(
             "tests/core/storage/test_",
-            "bugs* *contract corruption format log_* records scripts torn",
+            "bugs* *contract compaction corruption *crash* directory encryption format hard_state "
+            "machine manifest records recovery scripts segment* torn writer_thread",
         ),
     ),
     Group(

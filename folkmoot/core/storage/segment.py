@@ -263,12 +263,11 @@ class Segment:
         self.last_log_time = batch.log_time
 
     def cut_after(self, files: Files, index: int) -> Segment:
-        """Return this segment as it is when it ends with `index`, the end of a batch."""
+        """Return this segment as it is when it ends with `index`, the end of an earlier batch."""
         assert not self._parts, f"{len(self._parts)} parts are staged"
         count = bisect_right(self.firsts, index)
-        assert count, f"{self.name} begins at {self.first_index}, cut after {index}"
-        start = self.offsets[count - 1]
-        stop = self.offsets[count] if count < len(self.offsets) else self.end
+        assert 0 < count < len(self.firsts), f"cut after {index}, {self.entry(sealed=True)}"
+        start, stop = self.offsets[count - 1], self.offsets[count]
         data = files.read(self.name, start, stop - start)
         where = files.describe(self.name)
         found = decode_record(data, 0, self.tag)

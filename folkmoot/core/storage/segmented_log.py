@@ -158,7 +158,6 @@ class SegmentedLog:
     def roll(self) -> None:
         """Seal the active segment where it is, unless it is empty."""
         if self.active.firsts:
-            self.flush()
             self._seal(0)
 
     def renew(self) -> None:
@@ -236,7 +235,7 @@ class SegmentedLog:
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
         entry = SegmentEntry(self.next.segment_id, before.index + 1)
-        allocated = self.next.made_bytes >= 0
+        allocated = self.next.made_bytes > 0
         new = Segment(
             entry,
             previous.segment_id if previous else 0,
@@ -326,7 +325,7 @@ class NextSegment:
     So sealing need not wait for zeros to be written. MANIFEST does not list it yet, and a crash
     leaves a file that recovery removes.
 
-    - `made_bytes` zeros of it are allocated and durable; below 0 there is no file yet.
+    - `made_bytes` zeros of it are allocated and durable; at 0 there is no file yet.
     """
 
     __slots__ = ("_files", "_target", "made_bytes", "segment_id")
@@ -335,7 +334,7 @@ class NextSegment:
         self._files = files
         self._target = size_bytes
         self.segment_id = segment_id
-        self.made_bytes = -1
+        self.made_bytes = 0
 
     @property
     def is_ready(self) -> bool:
@@ -345,10 +344,9 @@ class NextSegment:
     def step(self) -> None:
         """Allocate some more, up to the size of a segment."""
         name = segment_name(self.segment_id)
-        if self.made_bytes < 0:
+        if not self.made_bytes:
             self._files.create(name)
             self._files.sync_dir(SUBDIR)
-            self.made_bytes = 0
         if not self.is_ready:
             size_bytes = min(self.made_bytes + _STEP_BYTES, self._target)
             self._files.extend(name, size_bytes)
@@ -358,4 +356,4 @@ class NextSegment:
     def taken(self) -> None:
         """It has become a segment: go on to the one behind it."""
         self.segment_id += 1
-        self.made_bytes = -1
+        self.made_bytes = 0

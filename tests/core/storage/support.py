@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from random import Random
 
 from folkmoot.core.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.config import StorageConfig
@@ -10,6 +11,8 @@ from folkmoot.core.identity import Identity
 from folkmoot.core.log_write import HardState, Write
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.segment import SUBDIR
 from folkmoot.core.types import NodeId
 
 Disk = Callable[[], Files]
@@ -31,6 +34,30 @@ def open_log(
     files: Files, config: StorageConfig = SMALL, identity: Identity | None = OWNER
 ) -> LogStore:
     return LogStore.open(files, config, identity)
+
+
+class Watched(MemoryFiles):
+    """A disk in memory that notes what is done to the log's files."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.written: list[tuple[int, int]] = []
+        """From where to where."""
+        self.released: list[str] = []
+
+    def write(self, name: str, offset: int, data: bytes) -> None:
+        if name.startswith(SUBDIR):
+            assert offset + len(data) <= self.size(name), "room is made before a write, not by it"
+            self.written.append((offset, offset + len(data)))
+        super().write(name, offset, data)
+
+    def release(self, name: str) -> None:
+        self.released.append(name)
+
+
+def lose_power(files: MemoryFiles) -> None:
+    """Lose all that was not synced."""
+    files.crash(Random(0), survive=0.0)
 
 
 class Log:

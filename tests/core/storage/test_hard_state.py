@@ -1,0 +1,51 @@
+"""The two slots of term and vote."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from folkmoot.core.log_write import HardState
+from folkmoot.core.storage.hard_state import NAME, SLOT_BYTES, HardStateFile
+from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from tests.core.storage.support import OWNER, lose_power
+
+
+def created() -> tuple[MemoryFiles, HardStateFile]:
+    files = MemoryFiles()
+    made = HardStateFile.create(files, OWNER.directory_id, OWNER.node_id)
+    files.sync_dir()
+    return files, made
+
+
+def test_both_slots_are_durable_from_the_beginning() -> None:
+    files, made = created()
+    lose_power(files)
+    loaded = HardStateFile.load(files)
+    assert (loaded.slot, loaded.repaired) == (made.slot, "")
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_either_slot_is_repaired_from_the_other(number: int) -> None:
+    files, made = created()
+    made.replace(HardState(5))
+    files.flip_bit(NAME, number * SLOT_BYTES + 20)
+    loaded = HardStateFile.load(files)
+    assert loaded.state == HardState(5)
+    assert f"slot {number} did not verify" in loaded.repaired
+
+
+def test_a_repair_never_touches_the_only_durable_slot() -> None:
+    """Slot 0 is newer, and in memory only: with slot 1 first, a power cut could tear both."""
+    for seed in range(50):
+        files, made = created()
+        files.cut_power_at = files.operations + 2
+        with pytest.raises(PowerCut):
+            made.replace(HardState(5))
+        files.kill()
+        files.cut_power_at = files.operations + 2
+        with pytest.raises(PowerCut):
+            HardStateFile.load(files)
+        files.crash(Random(seed), survive=0.5)
+        assert HardStateFile.load(files).state.term in (0, 5)

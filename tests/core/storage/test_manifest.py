@@ -1,0 +1,64 @@
+"""A MANIFEST whose checksum is right, and something else is not."""
+
+from __future__ import annotations
+
+import struct
+import zlib
+
+import attrs
+import pytest
+
+from folkmoot.core.errors import StorageCorrupt
+from folkmoot.core.storage import manifest
+from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest, encode_manifest
+from folkmoot.core.storage.memory import MemoryFiles
+from tests.core.storage.support import OWNER, lose_power
+
+EMPTY = Manifest(OWNER.directory_id, OWNER.node_id, b"", (SegmentEntry(1, 1),))
+HEAD_BYTES = {1: 64, 2: 128, 3: 144}
+"""By version."""
+
+
+def forged(version: int, rest: bytes, *, magic: bytes = b"FMMANIFE", more_bytes: int = 0) -> bytes:
+    """`rest` is what stands between the size and the checksum."""
+    body = struct.pack("<8sII", magic, version, 20 + len(rest) + more_bytes) + rest
+    return body + struct.pack("<I", zlib.crc32(body))
+
+
+@pytest.mark.parametrize("version", HEAD_BYTES)
+@pytest.mark.parametrize(
+    ("more_bytes", "said"),
+    [
+        (-1, r"0: \d+ bytes are too few"),
+        (0, r"\d+: no segment is listed"),
+        (1, "12: .* are needed"),
+    ],
+)
+def test_its_size_must_be_what_its_counts_make(version: int, more_bytes: int, said: str) -> None:
+    with pytest.raises(StorageCorrupt, match=f"MANIFEST at offset {said}"):
+        decode_manifest(forged(version, bytes(HEAD_BYTES[version] - 16 + more_bytes)))
+
+
+def test_magic_size_and_kinds_of_files_are_checked() -> None:
+    rest = encode_manifest(EMPTY)[16:-4]
+    assert decode_manifest(forged(3, rest)) == EMPTY
+    with pytest.raises(StorageCorrupt, match="offset 0: begins with b'FMSEGMNT'"):
+        decode_manifest(forged(3, rest, magic=b"FMSEGMNT"))
+    with pytest.raises(StorageCorrupt, match="offset 12: 188 bytes, 189 claimed"):
+        decode_manifest(forged(3, rest, more_bytes=1))
+    one_file = rest[:100] + struct.pack("<I", 1) + rest[104:128]
+    with pytest.raises(StorageCorrupt, match="offset 144: 99 is not a valid FileKind"):
+        decode_manifest(forged(3, one_file + struct.pack("<I44x", 99) + rest[128:]))
+
+
+def test_what_was_read_once_is_not_taken_back_by_a_power_cut() -> None:
+    """Its writer was killed between the rename and the sync of the directory."""
+    files, newer = MemoryFiles(), attrs.evolve(EMPTY, epoch=1)
+    manifest.replace_manifest(files, EMPTY)
+    files.create(manifest.NEW_NAME)
+    files.write(manifest.NEW_NAME, 0, encode_manifest(newer))
+    files.sync(manifest.NEW_NAME)
+    files.rename(manifest.NEW_NAME, manifest.NAME)
+    assert manifest.load_manifest(files) == newer
+    lose_power(files)
+    assert manifest.load_manifest(files) == newer
