@@ -64,6 +64,8 @@ class Outcome(Generic[R]):
         return f"<{title}: {self._found[0]!r}>" if self._found else f"<{title}>"
 
 
+_Step = tuple[Outcome[Any], Callable[..., Any], tuple[object, ...], Mapping[str, object]]
+"""An operation that has not begun: its outcome, and what is to be called with what."""
 _Begun = list[tuple[Outcome[Any], Coroutine[Any, Any, Any]]]
 """Operations that wait for the answers to their commands."""
 
@@ -101,7 +103,7 @@ class Transaction:
     def __init__(self, client: Client, timeout: Duration | None = None) -> None:
         self._client = client
         self._timeout = timeout
-        self._steps: list[tuple[Outcome[Any], Callable[[], Coroutine[Any, Any, Any]]]] = []
+        self._steps: list[_Step] = []
         self._is_over = False
 
     def do(
@@ -123,11 +125,11 @@ class Transaction:
             raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
         if getattr(owner, "_client", self._client) is not self._client:
             raise UsageError(f"do({operation!r}): this belongs to another cluster object")
-        if options.get("timeout") is not None:
+        if options and options.get("timeout") is not None:
             raise UsageError("do(..., timeout=): give it to all: cluster.transaction(timeout=...)")
         if isinstance(owner, Grant) and operation == owner.release:
-            return self._add(Outcome(method, args), partial(release_together, owner))
-        return self._add(Outcome(method, args), partial(operation, *args, **options))
+            return self._add((Outcome(method, args), release_together, (owner,), {}))
+        return self._add((Outcome(method, args), operation, args, options))
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
         """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
@@ -135,16 +137,14 @@ class Transaction:
             kind: type = type(one)  # a named tuple is a description of a grant, not the grant
             if not (kind is tuple or hasattr(one, "fence")):
                 raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
-            check = partial(self._client.directory.command, REQUIRE, fence=one)
-            self._add(Outcome(Transaction.require, (one,)), check)
+            check = self._client.directory.command
+            self._add((Outcome(Transaction.require, (one,)), check, (REQUIRE,), {"fence": one}))
 
-    def _add(
-        self, outcome: Outcome[R], begin: Callable[[], Coroutine[Any, Any, Any]]
-    ) -> Outcome[R]:
+    def _add(self, step: _Step) -> Outcome[Any]:
         if self._is_over:
             raise UsageError("this transaction is over: make a new one")
-        self._steps.append((outcome, begin))
-        return outcome
+        self._steps.append(step)
+        return step[0]
 
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:
@@ -165,9 +165,9 @@ class Transaction:
         """Send all, and wait. Raises what the operation raises that was refused."""
         begun: _Begun = []
         try:
-            with Together(self._client, waiter=_Later) as together:
-                for outcome, begin in self._steps:
-                    rest = begin()
+            with Together(self._client, _Later) as together:
+                for outcome, operation, args, options in self._steps:
+                    rest = operation(*args, **options)
                     if type(rest) is not types.CoroutineType:
                         raise UsageError(f"{outcome!r} is nothing to await: do it outside")
                     begun.append((outcome, rest))

@@ -255,7 +255,10 @@ def weigh_operation(
         raise UsageError(f"an operation is called by its name, a text, not by {name!r}")
     fields: list[object] = [name, [*args]] if fence is None else [name, [*args], [*fence]]
     if _LEAVES.issuperset(map(type, args)):
-        return pack(fields)[1:], 0
+        try:
+            return pack_checked(fields)[1:], 0
+        except (ValueError, OverflowError):
+            pass  # a number is too large, or a text is no UTF-8: `pack` says which
     # Packed at the depth that it has in a READ, so that what passes here passes the server's gate.
     return pack([[fields]])[3:], sum(map(count_parts, args))
 

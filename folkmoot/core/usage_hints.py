@@ -90,7 +90,8 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
                 setattr(kind, name, explained(member, forms))
             elif isinstance(member, staticmethod):
                 setattr(kind, name, staticmethod(explained(member.__func__, forms)))
-        if forms:
+        # Only where it has something to say: it makes every other attribute slower to find.
+        if any(form.isidentifier() and form not in _STATEMENTS for form in forms):
             setattr(kind, "__getattr__", _no_attribute(forms))  # noqa: B010 - mypy must not see it
         return kind
 

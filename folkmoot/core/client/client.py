@@ -129,6 +129,8 @@ class Client:
         self._is_turn_asked = False
         self.collector: Callable[[Call[Any]], None] | None = None
         """Takes the commands that are to be sent together, while they are issued."""
+        self.waiter_type: type[Waiter[Any]] = Waiter
+        """What a command's answer is waited for in; a collector may want another."""
         self.leaving: anyio.Event | None = None
         """Set once it is decided whether it has handed over what it held (folkmoot/hand_over.py).
         Until then its tasks ask for nothing.
@@ -393,10 +395,12 @@ class Client:
             self._is_turn_asked = True
             self._call_soon(self._take_turn)
 
-    def collect(self, collector: Callable[[Call[Any]], None] | None) -> None:
+    def collect(
+        self, collector: Callable[[Call[Any]], None] | None, waiter_type: type[Waiter[Any]] = Waiter
+    ) -> None:
         """Hand over what is issued, rather than send it; until it is called with None."""
         assert collector is None or self.collector is None, "commands are collected already"
-        self.collector = collector
+        self.collector, self.waiter_type = collector, waiter_type
 
     def check_alone(self, what: str) -> None:
         """Raise UsageError in a transaction: `what` is more than one command."""
@@ -405,7 +409,9 @@ class Client:
 
     def issue_together(self, calls: Sequence[Call[Any]]) -> None:
         """Queue commands that leave in one frame."""
-        self._check_room(calls[0], len(self.core.pipeline.outbox) + len(calls) - 1)
+        waiting = len(self.core.pipeline.outbox) + len(calls) - 1
+        if waiting >= self.config.outbox_max:
+            raise self._overloaded(waiting)
         self.core.issue_together(calls)
         if not self._is_turn_asked:
             self._is_turn_asked = True
@@ -448,14 +454,17 @@ class Client:
 
     def _check_room(self, operation: SentOperation, waiting: int) -> None:
         if waiting >= self.config.outbox_max:
-            raise Overloaded(
-                f"{waiting} operations of this client wait to be sent, as many as outbox_max "
-                f"allows; it is {self.state.value}"
-            )
+            raise self._overloaded(waiting)
         if len(operation.body) > SMALL_BYTES or not operation.target.id:
             too_large = self.core.traffic.too_large(operation)
             if too_large is not None:
                 raise too_large
+
+    def _overloaded(self, waiting: int) -> Overloaded:
+        return Overloaded(
+            f"{waiting} operations of this client wait to be sent, as many as outbox_max "
+            f"allows; it is {self.state.value}"
+        )
 
     # the loop
 

@@ -130,9 +130,9 @@ class Call(Awaited, Command, Generic[R]):
         args: tuple[Any, ...],
         fence: tuple[int, int] | None,
     ) -> None:
-        super().__init__(resource.target, name, args, fence)
+        Command.__init__(self, resource.target, name, args, fence)
         self.resource = resource  # keeps the resource open until the answer is there
-        self.waiter = Waiter()
+        self.waiter = resource.client.waiter_type()
 
     async def wait(self, timeout: Duration | None = None) -> R:
         """Return the answer.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Coroutine
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -23,15 +23,17 @@ class Together:
     of its own, which is NotDone where another was refused.
     """
 
-    def __init__(self, client: Client, waiter: Callable[[], Waiter[Any]] | None = None) -> None:
-        """`waiter` makes that in which an answer is waited for."""
+    __slots__ = ("_client", "_marker", "_waiter_type", "calls")
+
+    def __init__(self, client: Client, waiter_type: type[Waiter[Any]] = Waiter) -> None:
+        """`waiter_type` is what the commands' answers are waited for in."""
         self.calls: list[Call[Any]] = []
         self._client = client
-        self._waiter = waiter
+        self._waiter_type = waiter_type
         self._marker: Call[int | None] | None = None
 
     def __enter__(self) -> Together:
-        self._client.collect(self._take)
+        self._client.collect(self._take, self._waiter_type)
         return self
 
     def __exit__(
@@ -52,14 +54,12 @@ class Together:
     def _take(self, call: Call[Any]) -> None:
         if not call.is_plain:
             raise UsageError(f"{call.target!r}: this cannot be done together with others")
-        if self._waiter is not None:
-            call.waiter = self._waiter()
         self.calls.append(call)
 
-    async def refused(self, timeout: Duration | None = None) -> int | None:
+    def refused(self, timeout: Duration | None = None) -> Coroutine[Any, Any, int | None]:
         """Wait until all are done; return None, or the position of the one that was refused.
 
         Raises as `Call.wait` does, and TooLarge where they do not fit into one frame.
         """
         assert self._marker is not None, "this was not left, or by an error"
-        return await self._marker.wait(timeout)
+        return self._marker.wait(timeout)

@@ -113,7 +113,8 @@ def doubts(
             elif not _is_judged(state, members, *operation[:3]):
                 found[position] = None
             elif reference == DIRECTORY and operation[1] == TOGETHER:
-                _judge_together(directory, [operations[at] for at in _behind(operations, position)])
+                behind = _behind(operations, position)
+                _judge_together(directory, operations[behind.start : behind.stop])
         except BadCommand as error:
             found[position] = error
             if operation[:2] == [DIRECTORY, TOGETHER]:
@@ -183,7 +184,8 @@ def _behind(operations: list[Any], position: int) -> range:
 
 def _judge_together(directory: Directory, operations: list[Any]) -> None:
     """Check what follows a marker: commands of types that can be tried."""
-    for reference, name, *_ in operations:
+    for operation in operations:
+        reference, name = operation[0], operation[1]
         resource = directory.resources.get(reference) if type(reference) is int else None
         type_name = reference[1] if type(reference) is list else resource and resource.type_name
         if type_name and not directory.types.can_be_tried(type_name):

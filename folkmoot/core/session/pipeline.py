@@ -127,7 +127,7 @@ class Command(SentOperation):
         args: tuple[object, ...],
         fence: tuple[int, int] | None = None,
     ) -> None:
-        super().__init__(target, name, args, fence)
+        SentOperation.__init__(self, target, name, args, fence)  # `super()` costs a third more
         self.together: Sequence[Command] = ()
         """Those that are only sent in one frame with it, and in this order, itself among them."""
         self.head_bytes = 0

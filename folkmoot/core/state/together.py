@@ -182,7 +182,7 @@ class Together:
         done: dict[Resource, str] = {}
         for position, operation in enumerate(operations):
             context.index += 1
-            reference, name, args = operation[:3]  # its fence was looked at
+            reference, name, args = operation[0], operation[1], operation[2]  # its fence held
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
                 if resource is None:
@@ -235,7 +235,8 @@ class Together:
 
     def _is_accepted(self, plan: _Plan, resource: Resource, position: int) -> bool:
         """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
-        context, (_, name, args, *_) = self._context, plan.operations[position]
+        context, operation = self._context, plan.operations[position]
+        name, args = operation[1], operation[2]
         if context.known:
             if any(type(one[1]) is FailingName for one in plan.operations):
                 return True  # all were, and one failed when it was done
