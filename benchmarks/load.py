@@ -97,11 +97,11 @@ async def offer(
             tasks.create_task(write(number))
 
 
-async def overload(bench: Bench) -> list[Figure]:
+async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
     """Twice the capacity for a minute, then half of it"""
     # Many keys in each write, or the client would be at its limit before the servers are.
     values = {f"k{number}": b"v" * 20 for number in range(200)}
-    maps = [await bench.map() for _ in range(8)]
+    maps = [await bench.map() for _ in range(clients)]
     handles = [one._resource for one in maps]
     term, seconds, outcomes = await bench.term(), bench.scaled(60), Counter[str]()
     last_slow = 0.0
@@ -133,6 +133,11 @@ async def overload(bench: Bench) -> list[Figure]:
         Figure("seconds until no write takes over 0.5 s", max(0, last_slow - relieved), 10),
         *await bench.health(term),
     ]
+
+
+async def crowd(bench: Bench) -> list[Figure]:
+    """The same from 500 clients"""
+    return await overload(bench, 500)
 
 
 async def herd(bench: Bench) -> list[Figure]:
@@ -238,7 +243,9 @@ async def reconnects(bench: Bench) -> list[Figure]:
     ]
 
 
-TRIALS = {one.__name__: one for one in (overload, herd, stalled_watcher, reconnects)}
+TRIALS: dict[str, Callable[[Bench], Coroutine[Any, Any, list[Figure]]]] = {
+    one.__name__: one for one in (overload, crowd, herd, stalled_watcher, reconnects)
+}
 
 
 async def measure(name: str, scale: float) -> list[Figure]:
@@ -246,7 +253,11 @@ async def measure(name: str, scale: float) -> list[Figure]:
         cluster.start()
         await cluster.wait_ready(30)
         async with AsyncExitStack() as stack:
-            return await TRIALS[name](Bench(cluster, stack, scale))
+            figures = await TRIALS[name](Bench(cluster, stack, scale))
+            if not all(figure.is_met for figure in figures):
+                for number in (1, 2, 3):
+                    print(cluster.server(number).log_path.read_text()[-4000:], file=sys.stderr)
+            return figures
 
 
 def main() -> int:

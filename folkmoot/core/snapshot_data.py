@@ -27,7 +27,8 @@ from __future__ import annotations
 
 import enum
 from array import array
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Protocol
 
 import attrs
@@ -54,6 +55,33 @@ RecordKey = tuple[int, int]
 """(RecordKind, id)"""
 
 
+class Parts:
+    """A list of (index, ordinal) in a quarter of the memory that tuples take.
+
+    Six bytes of log can supersede an item, and megabytes of log lie between two compactions.
+    """
+
+    __slots__ = ("_numbers",)
+
+    def __init__(self) -> None:
+        self._numbers = array("q")
+
+    def append(self, part: tuple[int, int]) -> None:
+        """Add one."""
+        self._numbers.extend(part)
+
+    def extend(self, parts: Iterable[tuple[int, int]]) -> None:
+        """Add several."""
+        self._numbers.extend(chain.from_iterable(parts))
+
+    def __iter__(self) -> Iterator[tuple[int, int]]:
+        numbers = iter(self._numbers)
+        return zip(numbers, numbers, strict=True)
+
+    def __len__(self) -> int:
+        return len(self._numbers) // 2
+
+
 @attrs.define(eq=False)
 class Ledger:
     """The items that entries came to own, and those that were superseded, since the last freeze.
@@ -68,7 +96,7 @@ class Ledger:
     """Entries that own several items -> how many: the ordinals from 0 on."""
     superseded: array[int] = attrs.field(factory=lambda: array("Q"))
     """Owners of items with ordinal 0 that are superseded, in no order, each at most once."""
-    superseded_parts: list[tuple[int, int]] = attrs.field(factory=list)
+    superseded_parts: Parts = attrs.field(factory=Parts)
     """Items with another ordinal that are superseded: (index, ordinal)."""
     named: dict[int, int] = attrs.field(factory=dict)
     """Entries that named their resource and retained something -> the resource's id."""
@@ -82,7 +110,7 @@ class Ledger:
         self.retained.extend(later.retained)
         self.retained_many.update(later.retained_many)
         self.superseded.extend(later.superseded)
-        self.superseded_parts += later.superseded_parts
+        self.superseded_parts.extend(later.superseded_parts)
         self.named.update(later.named)
         self.restated.update(later.restated)
         self.deleted += later.deleted

@@ -139,7 +139,7 @@ class SnapshotTwin:
 
     def _take_superseded(self, frozen: Frozen) -> None:
         ledger = frozen.ledger
-        parts = [(index, 0) for index in ledger.superseded] + ledger.superseded_parts
+        parts = [(index, 0) for index in ledger.superseded] + [*ledger.superseded_parts]
         for index, ordinal in parts:
             assert ordinal in self.live.get(index, ()), f"item {(index, ordinal)} does not live"
             self.live[index].remove(ordinal)

@@ -24,6 +24,8 @@ OUTPUT = Path("build/inputs")
 INPUT_BYTES_MAX = 20_000
 INPUT_CPU_S = 5.0
 """For one input to instrumented code. CPU time, so that a busy machine causes no findings."""
+BUSY_FACTOR = 20
+"""A target that has not had its CPU time after so many times as long is taken to hang."""
 PROCESS_BYTES_MAX = 1 << 30
 STATEFUL_SHARES = 4
 """A target with state gets this many times the time of a plain decoder."""
@@ -39,7 +41,7 @@ class Campaign:
     def __init__(self, name: str, target: Target, seconds: float, report: Connection) -> None:
         self._directory = OUTPUT / name
         self._target = target
-        self._ends_at = time.monotonic() + seconds
+        self._seconds = seconds
         self._report = report
         self._counts: Counter[str] = Counter()
         self._shortest: dict[str, int] = {}
@@ -70,7 +72,7 @@ class Campaign:
         except (Exception, TooSlow) as error:  # noqa: BLE001 - one finding must not hide the next
             self._save(data, error)
         signal.setitimer(signal.ITIMER_PROF, 0)
-        if time.monotonic() >= self._ends_at:
+        if time.process_time() >= self._seconds:  # of this process, which began with the fork
             self._counts.update(
                 findings=len(self._shortest), cpu_ms=time.process_time_ns() // 10**6
             )
@@ -102,7 +104,7 @@ def fuzz(name: str, target: Target, seconds: float) -> Counter[str]:
     results, report = context.Pipe(duplex=False)
     child = context.Process(target=Campaign(name, target, seconds, report).run)
     child.start()
-    child.join(seconds + 60 * INPUT_CPU_S)
+    child.join(BUSY_FACTOR * seconds + 60 * INPUT_CPU_S)
     child.kill()
     counts: Counter[str] = results.recv() if results.poll() else Counter(findings=1)
     counts["corpus"] = len(list(corpus.iterdir()))
@@ -117,7 +119,7 @@ def _row(name: str, counts: Counter[str]) -> str:
 def main() -> int:
     """Share the time among the targets; return 1 if something was found."""
     parser = argparse.ArgumentParser(prog="python -m tests.inputs", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=300, help="in all (default: 300)")
+    parser.add_argument("--seconds", type=float, default=300, help="of CPU time in all (300)")
     parser.add_argument("names", nargs="*", metavar="TARGET", help="default: all")
     arguments = parser.parse_args()
     logging.disable()

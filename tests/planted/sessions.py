@@ -96,8 +96,7 @@ def silence_counts_through_elections(self: Multiplexer, group: Group, index: int
 def local_deadline_from_receipt(self: SignsOfLife, number: int) -> None:
     """The client counts its session's life from when a sign was acknowledged, not sent (I3)."""
     while self._keep_alives and self._keep_alives[0][0] <= number:
-        self._keep_alives.popleft()
-        self.acknowledged(self._sent_at + self.timeout_s / 4)
+        self.acknowledged(self._keep_alives.popleft()[1] + self.timeout_s / 4)
 
 
 @plants(

@@ -16,6 +16,7 @@ from folkmoot.core.errors import (
     FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
+    Overloaded,
     ResourceDeleted,
     UsageError,
 )
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
 
 R = TypeVar("R")
 Args = TypeVarTuple("Args")
+
+OVERLOAD_SHARE = 0.25
+"""Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
+each would be sent too late for its answer, and the queue would outlast the overload by far."""
 
 Operation = Callable[[Any, Any, *Args], R]
 """A method of a machine's class, as in `HighScore.play`: what it says of its arguments (behind self
@@ -140,11 +145,15 @@ class Call(Awaited, Command, Generic[R]):
         Cancelled, or out of time, it withdraws the command. Raises OperationTimeout when the time
         ran out before the command was sent: not applied. OutcomeUnknown when it was sent: it may be
         applied. CommandError as the machine answered; SessionExpired (not applied) or
-        OutcomeUnknown when the session ended first.
+        OutcomeUnknown when the session ended first. Under lasting overload one with a timeout may
+        end early, with Overloaded: not applied.
         """
         waiter = self.waiter
         if timeout is not None and not waiter.done:
-            self.resource.client.expire_after(self, seconds(timeout))
+            client, timeout_s = self.resource.client, seconds(timeout)
+            client.expire_after(self, timeout_s)
+            if client.core.pipeline.is_overloaded:
+                client.expire_after(_Shedding(self), OVERLOAD_SHARE * timeout_s)
         try:
             value: R = await waiter.wait()
         except BaseException:
@@ -182,6 +191,29 @@ class Call(Awaited, Command, Generic[R]):
         if note and asked and self.target.note != note:
             self.target.note = note
             warn(note)
+
+
+class _Shedding:
+    """Ends a command that has waited for long under overload, and is still not sent."""
+
+    __slots__ = ("_call",)
+
+    def __init__(self, call: Call[Any]) -> None:
+        self._call = call
+
+    @property
+    def done(self) -> bool:
+        return self._call.done
+
+    def run_out(self) -> None:
+        call, pipeline = self._call, self._call.resource.client.core.pipeline
+        if pipeline.is_overloaded and pipeline.withdraw(call):
+            text = (
+                f"{call.target!r}: not sent within {OVERLOAD_SHARE:.0%} of its timeout, as this "
+                f"client asks for more than the cluster does and {len(pipeline.outbox)} commands "
+                "wait: do less at once, or try again later"
+            )
+            call.waiter.set_exception(Overloaded(text))
 
 
 class ReadCall(Awaited, Query):

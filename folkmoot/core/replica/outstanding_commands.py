@@ -21,6 +21,9 @@ send ROUND_BYTES; a larger frame leaves in the round in which its last byte has 
     A waits with   |100 KB|100 KB|100 KB|...     round 1            4             7
     B comes with   |1 KB|                        the round that is now
 
+These bounds are smaller where commands are slow to apply (`pace`): heartbeats wait for a whole
+batch, and signs of life for all that is under way.
+
 - Per session the outstanding commands are contiguous: `first` of the next follows the last of the
   one before. They leave in order, and the session's closing behind them.
 - A group leaves here only when it was applied here, when its session ended, or when its client went
@@ -34,6 +37,7 @@ commands are routed again once it has; until then they would only make the log g
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from heapq import heapify, heappop, heapreplace
 from itertools import islice
@@ -55,6 +59,11 @@ link takes, nor holds up the heartbeats behind it.
 UNDER_WAY_BYTES = 4 << 20
 """So much is on its way to the log and back: what comes later, from any client, stands behind it.
 """
+BATCH_S = 0.05
+"""A batch should be applied in this time ..."""
+UNDER_WAY_BATCHES = 5
+"""... and so many of them be under way."""
+BATCH_BYTES_MIN = 8 << 10
 LITTLE = 256
 """A session has little here if that is one part in so many of all that may be."""
 ROUND_BYTES = 32 << 10
@@ -89,6 +98,8 @@ class OutstandingCommands:
     timings: Timings = attrs.field(factory=Timings, kw_only=True)
     size_bytes: int = 0
     under_way_bytes: int = 0
+    batch_bytes: float = math.inf
+    """How much of the latest commands is applied in BATCH_S."""
     sessions: dict[int, SessionCommands] = attrs.field(factory=dict)
     opens: dict[bytes, Group] = attrs.field(factory=dict)
     """Secret hash -> group, until the session is open."""
@@ -117,8 +128,17 @@ class OutstandingCommands:
     @property
     def is_behind(self) -> bool:
         """Whether something is to be routed, and could be."""
-        has_room = self.under_way_bytes < UNDER_WAY_BYTES
+        has_room = self.under_way_bytes < self._under_way_bytes_max
         return self._route is not None and bool(self.first or (self.waiting and has_room))
+
+    @property
+    def _under_way_bytes_max(self) -> float:
+        return min(UNDER_WAY_BYTES, UNDER_WAY_BATCHES * self.batch_bytes)
+
+    def pace(self, size_bytes: int, took_s: float) -> None:
+        """Take note that a batch was applied in so much time."""
+        fitting = size_bytes * BATCH_S / took_s if took_s > 0 else math.inf
+        self.batch_bytes = max(min(fitting, 2 * self.batch_bytes), BATCH_BYTES_MIN)
 
     def attach(self, session_id: int, next_sequence: int) -> None:
         """Start taking commands of a session that has just been opened or resumed here."""
@@ -276,7 +296,7 @@ class OutstandingCommands:
             return []
         taken = self._take_first() if self.first else []
         if self.waiting and not self.first:
-            if self.size_bytes <= ROUTE_BYTES:
+            if self.size_bytes <= ROUTE_BYTES and self.size_bytes <= self.batch_bytes:
                 self._take_all(taken, now)
             else:
                 self._take_turns(taken, now)
@@ -316,7 +336,7 @@ class OutstandingCommands:
             for number, session_id in enumerate(self.waiting)
         ]
         heapify(turns)
-        end_bytes = min(self.under_way_bytes + ROUTE_BYTES, UNDER_WAY_BYTES)
+        end_bytes = min(self.under_way_bytes + ROUTE_BYTES, self._under_way_bytes_max)
         while turns and self.under_way_bytes < end_bytes:
             self._round, number, session_id = turns[0]
             session = self.sessions[session_id]

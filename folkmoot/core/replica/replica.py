@@ -50,7 +50,7 @@ from folkmoot.core.replica.member_frames import (
     encode_consensus,
     encode_forward,
 )
-from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.standing import Standing
@@ -422,6 +422,8 @@ class Replica:
                 began, applied_at = applied_at, self.clock()
                 if applied_at - began >= DELAY_MIN_S:
                     self.timings.delayed(Delay.APPLYING, began, applied_at)
+                if 2 * len(batch.data) >= BATCH_BYTES_MIN:  # the time of a small one says nothing
+                    self.outstanding.pace(len(batch.data), applied_at - began)
                 self._tell(applied, applied_at)
                 if compacting.applied(len(batch.data)):
                     upkeep.is_compacting = True

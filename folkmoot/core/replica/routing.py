@@ -264,7 +264,7 @@ class Router:
         return session is not None and session.sequence < sequence
 
     def _propose(self, groups: list[Group], now: float) -> None:
-        limit = self.config.storage.batch_bytes_max
+        limit = min(self.config.storage.batch_bytes_max, self.outstanding.batch_bytes)
         at = 0
         while at < len(groups):
             size_bytes, count, end = len(groups[at].payload), groups[at].count, at + 1

@@ -2,9 +2,10 @@
 
 Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
 
-Commands and keep-alives are signs of life alike. One is due a third of the timeout after the last
-one was sent. Only ACKNOWLEDGED ones count, and by the time at which they were SENT: the cluster
-counts the session's silence from when the sign got into the log, which is later. So
+Commands and keep-alives are signs of life alike. A keep-alive is due a third of the timeout after
+the last one, or after the last command that was answered: commands may be refused, or wait for long
+where keep-alives go first. Only ACKNOWLEDGED signs count, and by the time at which they were SENT:
+the cluster counts the session's silence from when the sign got into the log, which is later. So
 
     local deadline = send time of the last acknowledged sign + timeout - drift margin
 
@@ -42,9 +43,10 @@ class SignsOfLife:
         self.alive_at = 0.0
         """Send time of the last acknowledged sign."""
         self.due_at = NEVER
-        """When the next sign is due; at once where there is much to acknowledge."""
+        """When the next keep-alive is due; at once where there is much to acknowledge."""
+        self._planned_at = NEVER
+        """When it is due otherwise."""
         self._drift_margin = drift_margin
-        self._sent_at = 0.0
         self._number = 0
         self._resumed_at = -NEVER
         """When the present connection was asked for the session."""
@@ -65,8 +67,8 @@ class SignsOfLife:
     def begin(self, timeout_s: float, opened_at: float) -> None:
         """A new session, which was asked for at `opened_at`."""
         self.timeout_s = timeout_s
-        self.alive_at = self._sent_at = opened_at
-        self.due_at = opened_at + timeout_s / 3
+        self.alive_at = opened_at
+        self.due_at = self._planned_at = opened_at + timeout_s / 3
 
     def asks_to_resume(self, now: float) -> None:
         """RESUME_SESSION goes out: a sign as well, where the server says so (see `resume`)."""
@@ -79,8 +81,7 @@ class SignsOfLife:
         where that one is not acknowledged soon.
         """
         self.timeout_s = timeout_s
-        self._sent_at = -NEVER
-        self.due_at = now + timeout_s / 10 if is_sign else -NEVER
+        self.due_at = self._planned_at = now + timeout_s / 10 if is_sign else now
 
     @property
     def local_deadline(self) -> float:
@@ -102,26 +103,17 @@ class SignsOfLife:
         """Whether the acknowledgement of a sign is later than a server that serves would be."""
         return now >= self.alive_at + self.timeout_s / 2
 
-    def sent(self, now: float) -> None:
+    def sent(self) -> None:
         """A sign goes out, and with it the acknowledgement of all that has come so far."""
-        self._sent_at = now
-        self.due_at = now + self.timeout_s / 3
+        self.due_at = self._planned_at
         self._events = self._event_bytes = self._result_bytes = 0
-
-    def refused(self) -> None:
-        """Commands that went out were refused: they were no sign, and none may come of others.
-
-        Else a client whose commands are refused again and again would never send a keep-alive.
-        """
-        last = self._keep_alives[-1][1] if self._keep_alives else self.alive_at
-        self._sent_at = min(self._sent_at, max(last, self.alive_at))
-        self.due_at = min(self.due_at, self._sent_at + self.timeout_s / 3)
 
     def number_keep_alive(self, now: float) -> int:
         """Number the keep-alive that goes out now."""
         self._number += 1
         self._keep_alives.append((self._number, now))
-        self.sent(now)
+        self._planned_at = now + self.timeout_s / 3
+        self.sent()
         return self._number
 
     def kept(self, number: int) -> None:
@@ -130,11 +122,16 @@ class SignsOfLife:
             self.acknowledged(self._keep_alives.popleft()[1])
         if number == RESUMED:
             self.acknowledged(self._resumed_at)
-            self.due_at = max(self.due_at, self._resumed_at + self.timeout_s / 3)
 
     def acknowledged(self, sent_at: float) -> None:
         """A sign that was sent then was acknowledged."""
-        self.alive_at = max(self.alive_at, sent_at)
+        if sent_at > self.alive_at:
+            self.alive_at = sent_at
+        planned_at = sent_at + self.timeout_s / 3
+        if planned_at > self._planned_at:
+            if self.due_at == self._planned_at:
+                self.due_at = planned_at
+            self._planned_at = planned_at
 
     @property
     def is_waiting(self) -> bool:
@@ -158,8 +155,7 @@ class SignsOfLife:
         """The connection is lost, and whatever was under way on it."""
         self._keep_alives.clear()
         self._resumed_at = -NEVER
-        self.due_at = self._sent_at + self.timeout_s / 3
-        self._events = self._event_bytes = self._result_bytes = 0
+        self.sent()
 
 
 class Doubt:

@@ -34,6 +34,7 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
+from folkmoot.core.session.congestion import WINDOW_BYTES, Congestion, window_after
 from folkmoot.core.session.resources import Target
 
 _body = attrgetter("body")
@@ -174,7 +175,11 @@ class Pipeline:
         self._any_together = False
         """Whether this client has ever sent commands together."""
         self._repeated = 0
-        self._sent_at: deque[tuple[int, float]] = deque()
+        self._frames: deque[tuple[int, float, int]] = deque()
+        """Those without an answer: first sequence, when it was first sent, `flight_bytes` then."""
+        self.pace_bytes = WINDOW_BYTES
+        """How much the cluster can be expected to answer soon."""
+        self._congestion: Congestion | None = None
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
         """Send what the servers take from now on: they have said it."""
@@ -189,6 +194,11 @@ class Pipeline:
     def sent(self) -> int:
         """Every command with a number up to this has left the outbox."""
         return next(iter(self.outbox)) - 1 if self.outbox else self.issued
+
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether the outbox has been growing for seconds, although the cluster answers."""
+        return self._congestion is not None and self._congestion.is_overload
 
     def issue(self, command: Command) -> None:
         """Queue a command. It leaves with the next frame that has room."""
@@ -238,14 +248,17 @@ class Pipeline:
                 self.flight_bytes += len(command.body)
             self.in_flight.extend(taken)
             self.sent_sequence = self.last_sequence
-            self._sent_at.append((first, now))
-            frames.append(self._frame(session_id, event_index, taken))
+            self._frames.append((first, now, self.flight_bytes))
+            bodies = list(map(_body, taken))
+            frames.append(commands_frame(session_id, first, self.low_water, event_index, bodies))
+        if not self.outbox:
+            self._congestion = None
         return frames
 
     def _gather(self) -> list[Command]:
         """Take from the outbox what goes into one frame, each with its head before its body."""
         room = self.window - (self.last_sequence - self.low_water)
-        bytes_left = self.window_bytes - self.flight_bytes
+        bytes_left = min(self.window_bytes, self.pace_bytes) - self.flight_bytes
         taken: list[Command] = []
         size_bytes = 0
         most = max(min(room, self.frame_operations), 0)
@@ -290,21 +303,24 @@ class Pipeline:
             command.head_bytes = 0
         del taken[begin:]
 
-    def _frame(self, session_id: int, event_index: int, commands: list[Command]) -> bytes:
-        bodies = list(map(_body, commands))
-        return commands_frame(session_id, commands[0].sequence, self.low_water, event_index, bodies)
-
     def resume(self) -> None:
         """Another connection carries the session: what has no answer must be sent again."""
         self._repeated = self.last_sequence
         self.sent_sequence = self.low_water
+
+    def left(self) -> None:
+        """The connection is gone: what waits from now on waits for another, not for its turn."""
+        self._congestion = None
 
     def repeat_frames(self, session_id: int, event_index: int) -> list[bytes]:
         """Build again what has no answer, in order: the server knows which of it is new.
 
         As far as the window reaches: it may have become smaller since.
         """
-        frames = [self._frame(session_id, event_index, chunk) for chunk in self._chunks()]
+        frames = []
+        for chunk in self._chunks():
+            first, bodies = chunk[0].sequence, list(map(_body, chunk))
+            frames.append(commands_frame(session_id, first, self.low_water, event_index, bodies))
         self.sent_sequence = min(self.last_sequence, self.low_water + self.window)
         return frames
 
@@ -372,19 +388,27 @@ class Pipeline:
         if self.sent_sequence < self.low_water:  # an earlier copy of what was to be sent again
             self.sent_sequence = self.low_water
 
-    def acknowledged_at(self) -> float | None:
-        """Give the send time of the newest frame that was answered since the last call, if any was.
+    def answered(self, now: float) -> float | None:
+        """Set the pace by the newest frame that was answered since the last call, if any was, and
+        return when that was sent.
 
         Only first sendings count: an answer may be to the first although a second was sent.
         """
-        newest = None
-        while self._sent_at and self._sent_at[0][0] <= self.low_water:
-            newest = self._sent_at.popleft()[1]
-        return newest
+        sent_at = None
+        while self._frames and self._frames[0][0] <= self.low_water:
+            _, sent_at, flight_bytes = self._frames.popleft()
+            self.pace_bytes = window_after(flight_bytes, now - sent_at)
+        if not self.outbox:
+            self._congestion = None
+        elif self._congestion is None:
+            self._congestion = Congestion(now, self.issued, self.low_water)
+        else:
+            self._congestion.count(now, self.issued, self.low_water)
+        return sent_at
 
     def frame_end(self, first: int) -> int:
         """The last sequence of the frame that began with `first`."""
-        later = (begin for begin, _ in self._sent_at if begin > first)
+        later = (begin for begin, *_ in self._frames if begin > first)
         return next(later, self.last_sequence + 1) - 1
 
     def take_back(self, commands: list[Command]) -> None:
@@ -418,8 +442,8 @@ class Pipeline:
             self.last_sequence -= 1
             freed.append(command)
         self.sent_sequence = min(self.sent_sequence, self.last_sequence)
-        while self._sent_at and self._sent_at[-1][0] > self.last_sequence:
-            self._sent_at.pop()
+        while self._frames and self._frames[-1][0] > self.last_sequence:
+            self._frames.pop()
         return freed[::-1], keep >= first
 
     def end(self) -> tuple[list[Command], list[Command]]:
@@ -427,7 +451,8 @@ class Pipeline:
         sent, unsent = list(self.in_flight), list(self.outbox.values())
         self.in_flight.clear()
         self.outbox = {}
-        self._sent_at.clear()
+        self._frames.clear()
+        self.pace_bytes, self._congestion = WINDOW_BYTES, None
         self.low_water = self.last_sequence = self.sent_sequence = 0
         self.flight_bytes = self._repeated = 0
         return sent, unsent

@@ -367,6 +367,7 @@ class SessionClient:
         """The present connection is gone, and what was under way on it. (What `Carried` says.)"""
         self.bound = False
         self.signs.forget()
+        self.pipeline.left()
         self.reads.repeat()
         self._effects.admin.extend(self.admin.lost())
 
@@ -420,6 +421,7 @@ class SessionClient:
         self.begin(now)
 
     def _close_session(self, now: float) -> None:
+        self.pipeline.pace_bytes = self.pipeline.window_bytes  # what is not sent now never is
         self._sender.send_waiting(self.session.id, now)
         self._sender.ask(now, FrameType.CLOSE_SESSION, self.session.id)
 
@@ -493,9 +495,9 @@ class SessionClient:
             return  # of a session that is over
         gone = self.traffic.results(fields, self._effects)
         self._refusals = 0
-        sent_at = self.pipeline.acknowledged_at()
-        if sent_at is not None and sent_at > self.signs.alive_at:
-            self.signs.alive_at = sent_at
+        sent_at = self.pipeline.answered(now)
+        if sent_at is not None:
+            self.signs.acknowledged(sent_at)
         self._serves(now)
         if gone is not None:
             self._on_session_ended(now, [self.session.id, str(gone), fields[1]])
@@ -504,7 +506,6 @@ class SessionClient:
         first, code, message = fields
         if not self.bound:
             return
-        self.signs.refused()
         if self.traffic.refused(first, code, message, self._effects):
             # Those may be in the log from before: they keep their sequences, and come again.
             reason = f"refused what was sent again: {message}"

@@ -286,7 +286,7 @@ class Sender:
             frames = pipeline.take_frames(session_id, traffic.events.last, now)
             if frames:
                 self.send(frames)
-                signs.sent(now)
+                signs.sent()
                 doubt.owe(now)
         if now >= signs.due_at:
             number = signs.number_keep_alive(now)

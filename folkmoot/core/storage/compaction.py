@@ -28,8 +28,8 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Generator, Iterator, Sequence
-from itertools import compress
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from itertools import compress, islice
 from typing import Any
 
 import attrs
@@ -116,7 +116,8 @@ class Compaction:
         """Entries of the log that the present step has copied."""
         self._dead: set[int] = set()
         """Entries of the log, above `after`, whose item 0 is superseded."""
-        self._dead_parts: dict[int, set[int]] = {}
+        self._masks: dict[int, bytearray] = {}
+        """Of those that own several items: a byte per ordinal, 0 where that is superseded."""
         self._deleted = frozenset(frozen.ledger.deleted)
         self._output = ItemsOutput(files, store, owner, config.segment_bytes)
 
@@ -147,7 +148,7 @@ class Compaction:
     # -- mark ----------------------------------------------------------------------------------
 
     def _mark(self) -> Iterator[None]:
-        """Note in the files, and for the log in `_dead` and `_dead_parts`, what is superseded."""
+        """Note in the files, and for the log in `_dead` and `_masks`, what is superseded."""
         ledger = self._frozen.ledger
         firsts = [one.entry.first_index for one in self._old]
         found: dict[int, list[int]] = {at: [] for at in range(-1, len(firsts))}
@@ -162,7 +163,12 @@ class Compaction:
         for some in _chunks(ledger.superseded_parts):
             for index, ordinal in some:
                 if index > self.after:
-                    self._dead_parts.setdefault(index, set()).add(ordinal)
+                    mask = self._masks.get(index)
+                    if mask is None:
+                        count = ledger.retained_many.get(index, 0)
+                        mask = self._masks[index] = bytearray(b"\1" * count)
+                    if 0 <= ordinal < len(mask):
+                        mask[ordinal] = 0
                 else:
                     at = bisect_right(firsts, index) - 1
                     parts.setdefault(at, []).append((index, ordinal))
@@ -290,13 +296,9 @@ class Compaction:
 
     def _mask(self, index: int) -> bytes:
         """Return a byte per ordinal for an entry that owns several items; empty if all are dead."""
-        count = self._frozen.ledger.retained_many[index]
-        mask = bytearray(b"\1" * count)
+        mask = self._masks.get(index) or bytearray(b"\1" * self._frozen.ledger.retained_many[index])
         if index in self._dead:
             mask[0] = 0
-        for ordinal in self._dead_parts.get(index, ()):
-            if 0 <= ordinal < count:
-                mask[ordinal] = 0
         return bytes(mask) if any(mask) else b""
 
     def _copy_batch(self, batch: Batch, live: Sequence[int], at: int) -> Generator[None, None, int]:
@@ -355,9 +357,10 @@ def _ordinals(mask: bytes) -> list[int]:
     return list(compress(range(len(mask)), mask))
 
 
-def _chunks(values: Sequence[object]) -> Iterator[Sequence[Any]]:
-    for start in range(0, len(values), STEP_COUNT):
-        yield values[start : start + STEP_COUNT]
+def _chunks(values: Iterable[object]) -> Iterator[Sequence[Any]]:
+    rest = iter(values)
+    while chunk := list(islice(rest, STEP_COUNT)):
+        yield chunk
 
 
 class OperationSpans:

@@ -99,6 +99,7 @@ def test_frames_have_no_more_operations_than_the_server_takes() -> None:
 def test_frames_have_no_more_lists_and_dicts_than_the_server_takes() -> None:
     client = welcomed()
     target = client.opened()
+    client.core.pipeline.pace_bytes = client.core.pipeline.window_bytes
     for _ in range(5):
         client.issue(target, "add", [[]] * 3000)
         many = ([{"a": 1}] * 1500,)

@@ -563,6 +563,7 @@ def test_commands_that_are_together_leave_in_one_frame() -> None:
     """Also where they are larger than others may be, and another would not fit any more."""
     client = Driver().ready()
     frame_bytes = client.core.pipeline.frame_bytes
+    client.core.pipeline.pace_bytes = client.core.pipeline.window_bytes
     client.issue(client.target(), "add", 9, b"x" * (frame_bytes // 2))
     together(client, frame_bytes // 4)
     together(client, frame_bytes // 2)

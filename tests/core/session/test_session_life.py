@@ -131,7 +131,7 @@ def test_an_answer_to_what_was_sent_before_the_last_acknowledged_sign_changes_no
     target = client.opened()
     client.wait(0.3)
     client.do(target)
-    client.wait(1.0)
+    client.wait(0.7)
     sent_at = client.now
     client.receive(FrameType.KEPT, 1, 20)
     client.results(2, 30, "late")

@@ -1,5 +1,6 @@
 """Freezing and restoring: what is noted as changed, when it is serialised, what is refused."""
 
+import tracemalloc
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -48,7 +49,7 @@ def test_the_ledger_says_what_is_owned_and_what_is_gone() -> None:
     assert list(found.retained) == [3, 5, 7]
     assert found.retained_many == {4: 3}
     assert list(found.superseded) == [3, 7]
-    assert found.superseded_parts == [(4, 1), (4, 2)]
+    assert list(found.superseded_parts) == [(4, 1), (4, 2)]
     assert found.named == {7: 7}
     assert found.deleted == []
     assert ledger(log) == Ledger() or not ledger(log).retained
@@ -593,3 +594,14 @@ def test_items_are_restored_from_blocks_of_any_size() -> None:
     machine = mux.directory.resources[2].machine
     assert isinstance(machine, Store)
     assert len(machine.things) == 10_000
+
+
+def test_a_superseded_part_takes_little_memory_until_the_next_compaction() -> None:
+    """Reproduces servers of 270 MiB under writes of 200 keys each, with 4 KB of live data."""
+    tracemalloc.start()
+    try:
+        found = Ledger()
+        found.superseded_parts.extend((1000 + at // 200, at % 200) for at in range(100_000))
+        assert tracemalloc.get_traced_memory()[0] < 20 * 100_000
+    finally:
+        tracemalloc.stop()

@@ -169,7 +169,7 @@ class History:
             self.ledger.retained += ledger.retained
             self.ledger.retained_many |= ledger.retained_many
             self.ledger.superseded += ledger.superseded
-            self.ledger.superseded_parts += ledger.superseded_parts
+            self.ledger.superseded_parts.extend(ledger.superseded_parts)
             self.ledger.named |= ledger.named
             self.ledger.deleted += ledger.deleted
         for records in (*(one.records for one in frozen), changed):

@@ -153,7 +153,7 @@ def test_what_did_not_live_cannot_die() -> None:
     dead = next(one for one in range(1, last) if one not in history.entries)
     for _ in range(2):
         history.ledger.superseded += array("Q", [0, dead, dead, last + 1000])
-        history.ledger.superseded_parts += [(index, 999), (index, -1), (dead, 1), (0, 1)]
+        history.ledger.superseded_parts.extend([(index, 999), (index, -1), (dead, 1), (0, 1)])
         compactor.write(5)
         assert compactor.compact().unfounded == 7
         check(compactor.store, compactor)

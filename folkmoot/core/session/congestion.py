@@ -1,0 +1,55 @@
+"""What a client does when the cluster is slower than the application (decision 53).
+
+Pure: no I/O, no clock, no randomness. Driven by `core/session/pipeline.py`.
+
+It keeps no more in flight than the cluster answers soon, so that commands wait in the client, where
+they can still be withdrawn. And it notices when that queue does not stop growing.
+"""
+
+from __future__ import annotations
+
+ROUND_TRIP_S = 0.5
+"""How long what is in flight should take to be answered."""
+WINDOW_BYTES = 32 << 10
+"""The first window, and the least where answers come in time. It shrinks only in proportion where
+they do not: they may be slow for a disk or a distance, and then sending less does not help."""
+GROWTH = 4
+"""The window is at most so many times what was in flight: a client that was quiet knows nothing of
+what the cluster can take, and a thousand may begin at once."""
+
+PERIOD_S = 1.0
+PERIODS = 2
+EXCESS = 1.1
+"""It is overload where in PERIODS periods in a row EXCESS times as many commands were issued as
+answered. Neither one burst nor a fixed number of tasks that wait for their answers does that."""
+
+
+def window_after(flight_bytes: int, round_trip_s: float) -> int:
+    """Return the bytes that may be in flight, now that so many were answered in that time."""
+    factor = GROWTH if GROWTH * round_trip_s <= ROUND_TRIP_S else ROUND_TRIP_S / round_trip_s
+    return int(max(flight_bytes * factor, WINDOW_BYTES * min(factor, 1)))
+
+
+class Congestion:
+    """A time in which commands wait in the outbox, while others are answered.
+
+    - Once `is_overload`, it stays so: it is over when the outbox is empty.
+    """
+
+    def __init__(self, now: float, issued: int, answered: int) -> None:
+        self._began = now, issued, answered
+        """The present period, with the counts of commands at its start."""
+        self._periods = 0
+
+    @property
+    def is_overload(self) -> bool:
+        """Whether commands have kept coming faster than they were answered."""
+        return self._periods >= PERIODS
+
+    def count(self, now: float, issued: int, answered: int) -> None:
+        """Take note of how many commands were issued and answered until now."""
+        began_at, issued_then, answered_then = self._began
+        if now - began_at >= PERIOD_S and not self.is_overload:
+            is_growing = issued - issued_then > EXCESS * (answered - answered_then)
+            self._periods = self._periods + 1 if is_growing else 0
+            self._began = now, issued, answered

@@ -1,0 +1,77 @@
+"""A server whose commands are slow to apply (decision 53)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+import pytest
+
+from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, BATCH_S, UNDER_WAY_BATCHES
+from folkmoot.core.state.machine import Context, Registry, command
+from tests.core.members import Members
+from tests.core.replica.test_client_output import Slow
+from tests.core.replica.test_client_turns import Client
+from tests.core.replica.test_outstanding_commands import opened
+
+PER_BATCH = round(BATCH_S / 0.01)
+
+
+class Heavy(Slow):
+    """Takes 10 ms for a command of a few KiB."""
+
+    type_name = "heavy"
+
+    @command
+    def take(self, context: Context, data: bytes) -> int:
+        return self._work()
+
+
+TAKE = [["h", "heavy", 1, {}], "take", [b"x" * 5000]]
+
+
+@pytest.fixture
+def world() -> Iterator[Members]:
+    world = Slow.world = Members(1, registry=Registry.of([Heavy]))
+    world.start()
+    world.elect()
+    yield world
+    del Slow.world
+
+
+def test_no_batch_holds_heartbeats_up_and_little_stands_before_a_sign_of_life(
+    world: Members,
+) -> None:
+    """Reproduces an election, and lost sessions, where half a MiB took 0.4 s to apply."""
+    client, member = Client(world), world[1]
+    client.send(client.commands(TAKE))
+    world.until(lambda: client.answered == 1)
+    client.send(*(client.commands(TAKE) for _ in range(200)))
+    most_at_once = most_under_way = 0
+    while client.answered < 201:
+        before = Slow.called
+        member.turn()
+        most_at_once = max(most_at_once, Slow.called - before)
+        most_under_way = max(
+            most_under_way, member.replica.raft.last_index - member.replica.multiplexer.index
+        )
+        member.write()
+    assert most_at_once <= 2 * PER_BATCH
+    assert most_under_way <= UNDER_WAY_BATCHES * PER_BATCH + 2
+
+
+def test_one_small_command_that_takes_long_slows_no_others_down(world: Members) -> None:
+    client = Client(world)
+    client.send(client.commands([TAKE[0], "take", [b""]]))
+    world.until(lambda: client.answered == 1)
+    assert world[1].replica.outstanding.batch_bytes == math.inf
+
+
+def test_batches_shrink_at_once_and_grow_step_by_step() -> None:
+    outstanding = opened()
+    outstanding.pace(100_000, 2 * BATCH_S)
+    assert outstanding.batch_bytes == 50_000
+    outstanding.pace(50_000, 0.0)
+    assert outstanding.batch_bytes == 100_000
+    outstanding.pace(50_000, 10.0)
+    assert outstanding.batch_bytes == BATCH_BYTES_MIN

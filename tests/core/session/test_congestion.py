@@ -1,0 +1,165 @@
+"""A client whose application asks for more than the cluster does (decision 53)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+import anyio
+import pytest
+from anyio.abc import TaskGroup
+
+from folkmoot.core.client_frames import FrameType
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.session.congestion import GROWTH, ROUND_TRIP_S, WINDOW_BYTES, window_after
+from tests.core.client.test_timeouts import in_virtual_time, world
+from tests.core.client_driver import Driver
+
+KIB = 1 << 10
+
+
+@pytest.mark.parametrize(
+    ("flight_bytes", "round_trip_s", "window_bytes"),
+    [
+        (100, 0.0, WINDOW_BYTES),
+        (100 * KIB, 0.001, GROWTH * 100 * KIB),
+        (100 * KIB, ROUND_TRIP_S / 2, 200 * KIB),
+        (100 * KIB, ROUND_TRIP_S * 2, 50 * KIB),
+        (100, ROUND_TRIP_S * 2, WINDOW_BYTES // 2),  # a slow disk: writes still share its syncs
+    ],
+)
+def test_the_window_is_what_is_answered_soon(
+    flight_bytes: int, round_trip_s: float, window_bytes: int
+) -> None:
+    assert window_after(flight_bytes, round_trip_s) == window_bytes
+
+
+def with_backlog(count: int) -> Driver:
+    """A client that has just issued so many commands of a little under a KiB."""
+    client = Driver().ready()
+    target = client.opened()
+    for _ in range(count):
+        client.issue(target, "add", b"x" * 1010)
+    client.turn()
+    return client
+
+
+def answer_all(client: Driver, after_s: float) -> int:
+    """Answer what is in flight; return how many commands are in flight then."""
+    pipeline = client.core.pipeline
+    client.now += after_s
+    client.results(pipeline.low_water + 1, 1000, *[None] * len(pipeline.in_flight))
+    return len(pipeline.in_flight)
+
+
+def test_a_client_begins_with_little_and_follows_the_pace_of_the_answers() -> None:
+    client = with_backlog(1000)
+    assert len(client.core.pipeline.in_flight) == 32
+    assert answer_all(client, 0.01) == 128
+    assert answer_all(client, 2 * ROUND_TRIP_S) == 64
+
+
+def test_what_was_issued_before_closing_is_sent_whatever_the_pace() -> None:
+    client = with_backlog(1000)
+    client.core.close(client.now)
+    client.turn()
+    assert sum(len(frame[4]) for frame in client.frames(FrameType.COMMANDS)) == 1000
+
+
+def test_commands_without_an_answer_do_not_put_the_keep_alive_off() -> None:
+    """Reproduces sessions that were lost as their only signs of life stood in a long queue."""
+    client = Driver().ready()
+    target = client.opened()
+    for _ in range(11):
+        client.do(target)
+        client.wait(0.1)
+    assert len(client.frames(FrameType.KEEP_ALIVE)) == 1
+
+
+def test_commands_that_are_answered_need_no_keep_alive() -> None:
+    client = Driver().ready()
+    target = client.opened()
+    for _ in range(50):
+        client.do(target)
+        answer_all(client, 0.1)
+    assert client.frames(FrameType.KEEP_ALIVE) == []
+
+
+Write = Callable[[float | None], Awaitable[None]]
+CAPACITY = 80
+"""Commands a second."""
+
+
+@asynccontextmanager
+async def slow_server(outcomes: Counter[str]) -> AsyncIterator[tuple[Write, TaskGroup]]:
+    """Give a way to write with a timeout, which counts outcomes, and a group for its tasks."""
+    limits = LimitsConfig(session_window=CAPACITY // 10)
+    async with world(limits=limits) as (client, server, _), anyio.create_task_group() as serving:
+        counter = client.resource("n", "counter")
+        await counter.command("add", 0)
+
+        async def serve() -> None:
+            while True:
+                server.hold()
+                await anyio.sleep(0.1)
+                server.release()
+
+        async def write(timeout: float | None) -> None:
+            try:
+                await counter.command("add", 1, timeout=timeout)
+                outcomes["answered"] += 1
+            except FolkmootError as error:
+                outcomes[type(error).__name__] += 1
+
+        serving.start_soon(serve)
+        async with anyio.create_task_group() as tasks:
+            yield write, tasks
+        assert (await counter.command("add", 0))[0] == outcomes["answered"]
+        serving.cancel_scope.cancel()
+
+
+async def offer(
+    write: Write, tasks: TaskGroup, rate: int, seconds: int, timeout: float | None
+) -> None:
+    for _ in range(rate * seconds):
+        tasks.start_soon(write, timeout)
+        await anyio.sleep(1 / rate)
+
+
+@in_virtual_time
+async def test_bug_k4_overload_is_shed_and_ends_soon_after_its_cause() -> None:
+    outcomes = Counter[str]()
+    async with slow_server(outcomes) as (write, tasks):
+        await offer(write, tasks, 2 * CAPACITY, 20, timeout=10)
+        assert outcomes["answered"] >= 0.95 * 20 * CAPACITY
+        await offer(write, tasks, CAPACITY // 2, 6, timeout=10)
+        with anyio.fail_after(0.25):
+            await write(10)
+        refused = outcomes["Overloaded"]
+        for _ in range(5 * CAPACITY):  # the overload is forgotten
+            tasks.start_soon(write, 10)
+    assert outcomes == {"answered": outcomes["answered"], "Overloaded": refused}
+
+
+@in_virtual_time
+async def test_nothing_is_shed_that_has_no_timeout() -> None:
+    outcomes = Counter[str]()
+    async with slow_server(outcomes) as (write, tasks):
+        await offer(write, tasks, 2 * CAPACITY, 5, timeout=None)
+    assert outcomes == {"answered": 10 * CAPACITY}
+
+
+@in_virtual_time
+async def test_a_fixed_number_of_tasks_is_no_overload_however_long_each_waits() -> None:
+    outcomes = Counter[str]()
+    async with slow_server(outcomes) as (write, tasks):
+
+        async def work() -> None:
+            for _ in range(4):
+                await write(4)
+
+        for _ in range(3 * CAPACITY):
+            tasks.start_soon(work)
+    assert outcomes == {"answered": 12 * CAPACITY}
