@@ -235,7 +235,7 @@ class SegmentedLog:
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
         entry = SegmentEntry(self.next.segment_id, before.index + 1)
-        allocated = self.next.made_bytes > 0
+        allocated = bool(self.next.made_bytes)
         new = Segment(
             entry,
             previous.segment_id if previous else 0,

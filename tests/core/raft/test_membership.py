@@ -164,7 +164,7 @@ def certified(*node_ids: int, learners: Sequence[int] = ()) -> Configuration:
         n: attrs.evolve(one, certificate=names.get(n, f"node/{n}"), is_new=n == 5)
         for n, one in plain.members.items()
     }
-    return attrs.evolve(plain, members=members, levels={"map": 2})
+    return attrs.evolve(plain, members=members, levels={"map": 2}, calls={"map": b"four"})
 
 
 def test_ids_and_certificates_of_those_who_left_are_remembered() -> None:
@@ -205,6 +205,7 @@ def test_a_change_may_lead_to_the_largest_configuration() -> None:
         ("members", lambda count: [[n + 1, "", ""] for n in range(count)], MEMBERS_MAX),
         ("members", lambda count: [[1, "x" * count, ""]], 1024),
         ("levels", lambda count: dict.fromkeys(map(str, range(count)), 1), LEVELS_MAX),
+        ("calls", lambda count: dict.fromkeys(map(str, range(count)), b""), LEVELS_MAX),
     ],
 )
 def test_each_limit_of_decoding_is_exact(
@@ -221,6 +222,8 @@ def test_each_limit_of_decoding_is_exact(
         ({"members": [[1, "", "", {"colour": 1}]]}, "a member with"),
         ({"demoted": [1]}, "demoted"),
         ({"levels": {"map": "2"}}, "levels"),
+        ({"calls": {"map": "text"}}, "calls"),
+        ({"calls": {b"map": b""}}, "calls"),
     ],
 )
 def test_a_wrong_optional_field_is_named(fields: dict[str, object], text: str) -> None:

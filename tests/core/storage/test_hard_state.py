@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from random import Random
-
 import pytest
 
+from folkmoot.core.errors import StorageError
 from folkmoot.core.log_write import HardState
 from folkmoot.core.storage.hard_state import NAME, SLOT_BYTES, HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
@@ -38,14 +37,13 @@ def test_either_slot_is_repaired_from_the_other(number: int) -> None:
 
 def test_a_repair_never_touches_the_only_durable_slot() -> None:
     """Slot 0 is newer, and in memory only: with slot 1 first, a power cut could tear both."""
-    for seed in range(50):
-        files, made = created()
-        files.cut_power_at = files.operations + 2
-        with pytest.raises(PowerCut):
-            made.replace(HardState(5))
-        files.kill()
-        files.cut_power_at = files.operations + 2
-        with pytest.raises(PowerCut):
-            HardStateFile.load(files)
-        files.crash(Random(seed), survive=0.5)
-        assert HardStateFile.load(files).state.term in (0, 5)
+    files, made = created()
+    files.cut_power_at = files.operations + 2
+    with pytest.raises(PowerCut):
+        made.replace(HardState(5))
+    files.kill()
+    durable = files.read(NAME, SLOT_BYTES)
+    files.fail("sync")
+    with pytest.raises(StorageError):
+        HardStateFile.load(files)
+    assert files.read(NAME, SLOT_BYTES) == durable
