@@ -280,3 +280,22 @@ def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
     error = refusal(after, hello(before, 2))
     assert isinstance(error, NotAMember)
     assert "had lost its majority, and goes on as another one" in str(error)
+
+
+@pytest.mark.parametrize("wrong", [{"machines": 5}, {"beginning": []}])
+def test_a_greeting_with_a_field_of_another_type_is_refused(wrong: dict[str, Any]) -> None:
+    world = founded()
+    fields = hello(world, 2)
+    fields[4] |= wrong
+    assert "member 2 does not say who it is" in str(refusal(world, fields))
+
+
+def test_a_welcome_must_be_of_who_was_called_and_tell_sound_machines() -> None:
+    world = founded()
+    ((_, _, body),) = FrameReader(1 << 20).feed(world[2].replica.greeting.welcome())
+    with pytest.raises(RemoteProtocolError, match="member 2 answers at p3:1, expected 3"):
+        world[1].replica.greeting.heard_welcome(NodeId(3), "p3:1", body)
+    fields = decode(FrameType.WELCOME, body)
+    fields[5]["calls"] = {"map": {"set": []}}
+    with pytest.raises(RemoteProtocolError, match="malformed limits, types or calls"):
+        world[1].replica.greeting.heard_welcome(NodeId(2), "p2:1", pack(fields))

@@ -1,0 +1,48 @@
+"""`python -m tests.branches`: how many branches of the core its unit tests take.
+
+Only tests/core runs: not the simulator, the fuzzers, or anything with real processes.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+BUILD = ROOT / "build" / "branches"
+ROOMS = ("raft", "state", "session", "storage", "replica")
+SHARE_MIN = 0.95
+
+
+def measure() -> bool:
+    """Run the tests, and write coverage.py's report; return whether they have passed."""
+    BUILD.mkdir(parents=True, exist_ok=True)
+    coverage, data = [sys.executable, "-m", "coverage"], f"--data-file={BUILD / 'data'}"
+    source = "--source=" + ",".join(f"folkmoot/core/{room}" for room in ROOMS)
+    tests = ["-m", "pytest", "-q", "--timeout=300", "tests/core"]  # tracing slows them down
+    done = subprocess.run([*coverage, "run", data, source, *tests], cwd=ROOT, stdout=sys.stderr)
+    report = [*coverage, "json", "-q", data, "-o", str(BUILD / "report.json")]
+    subprocess.run(report, cwd=ROOT, check=True)
+    return not done.returncode
+
+
+def main() -> int:
+    """Return 1 if a test fails, or too few branches are taken in all."""
+    has_passed = measure()
+    counts = {room: Counter[str]() for room in (*ROOMS, "all")}
+    for path, found in json.loads((BUILD / "report.json").read_text())["files"].items():
+        for room in (Path(path).parent.name, "all"):
+            counts[room]["branches"] += found["summary"]["num_branches"]
+            counts[room]["taken"] += found["summary"]["covered_branches"]
+    print(f"| room | branches | taken | share (goal {SHARE_MIN:.0%} in all) |\n|---|--:|--:|--:|")
+    for room, one in counts.items():
+        share = one["taken"] / one["branches"]
+        print(f"| {room} | {one['branches']:,} | {one['taken']:,} | {share:.1%} |")
+    return int(not has_passed or counts["all"]["taken"] < SHARE_MIN * counts["all"]["branches"])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,20 @@
+"""One session offers what it holds, and another takes it over."""
+
+from __future__ import annotations
+
+from folkmoot.core.state.sessions import hash_secret
+from tests.core.scratch import Log
+
+SECRET = b"known to the heir"
+
+
+def test_only_who_has_the_secret_and_the_same_identity_takes_over_what_was_offered() -> None:
+    log = Log()
+    old, heir, stranger = (log.client(identity=name) for name in ("a", "a", "b"))
+    offered, _ = old.open("offered"), old.open("left")
+    old.do(0, "offer", hash_secret(SECRET), 5000, [offered])
+    assert heir.do(0, "take_over", old.id, b"a guess", 5000) == []
+    assert stranger.do(0, "take_over", old.id, SECRET, 5000)[0] == "permission_denied"
+    assert heir.do(0, "take_over", old.id, SECRET, 5000) == ["offered"]
+    assert heir.do(0, "take_over", old.id, SECRET, 5000) == [], "the old session has ended"
+    assert log.replay().digest() == log.mux.digest()
