@@ -28,6 +28,7 @@ URL_VARIABLE = "FOLKMOOT_URL"
 DEFAULT_PORT = 7400
 """Of a cluster's clients, where an address names none."""
 
+_SLIP_CHARACTERS_MAX = 1000
 _SERVERS = f"write {SCHEME}HOST:PORT,HOST:PORT"
 _ACCEPTED = (
     f"{_SERVERS} for a cluster, ./NAME or a Path for the directory of one "
@@ -127,6 +128,8 @@ def _instead(url: str) -> str:
 
 def _servers_in(url: str) -> str:
     """Say how to write the servers that a slip may mean; "" where it means none."""
+    if len(url) > _SLIP_CHARACTERS_MAX:
+        return ""
     listed = re.split(r"[\s,;]+", url.strip().strip(","))
     parts = [_OTHER_SCHEME.sub("", part, count=1).strip("/") for part in listed]
     meant = SCHEME + ",".join(parts)

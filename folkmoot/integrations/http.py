@@ -123,6 +123,11 @@ def _read(fence: str | None, revision: str | None) -> Received:
     grant = None
     if fence is not None:
         parts = fence.split(":")
-        is_whole = len(parts) == 2 and all(one.isdecimal() for one in parts)
+        is_whole = len(parts) == 2 and all(map(_is_number, parts))
         grant = CallersGrant((int(parts[0]), int(parts[1])) if is_whole else (0, 0))
-    return Received(grant, int(revision) if revision and revision.isdecimal() else 0)
+    return Received(grant, int(revision) if revision and _is_number(revision) else 0)
+
+
+def _is_number(text: str) -> bool:
+    """Whether it is one that an entry can have: `int` raises for thousands of digits."""
+    return text.isdecimal() and len(text) <= 18

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from folkmoot.core.errors import CommandError, NotDone
+from folkmoot.core.errors import NotDone
+from folkmoot.core.state import together
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
 from folkmoot.core.state.together import Together
 from tests.planted.registry import plants
 
-circle, attempt = BlockedTasks.circle, Together._try
+circle, attempt = BlockedTasks.circle, Together._try_all
 
 
 @plants(BlockedTasks, "circle")
@@ -33,8 +34,13 @@ def choices_forgotten(*_: Any) -> None:
     """Of several requests each is granted."""
 
 
-@plants(Together, "_try")
-def refusals_beside_others_passed_over(self: Together, *args: Any) -> CommandError | None:
+@plants(Together, "_try_all")
+def refusals_beside_others_passed_over(self: Together, *args: Any) -> Any:
     """The rest is done all the same."""
     found = attempt(self, *args)
-    return found if isinstance(found, NotDone) else None
+    return found if found and isinstance(found[1], NotDone) else None
+
+
+@plants(together, "_plain", part_of="refusals_beside_others_passed_over")
+def no_short_way(*_: Any) -> None:
+    """Or most transactions would not come to `_try_all`."""

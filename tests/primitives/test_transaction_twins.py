@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state import together as together_module
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import Client, Log
@@ -97,6 +98,36 @@ def test_together_is_one_by_one_or_nothing(first: str) -> None:
             twins.step()
         done += twins.done
     assert done > len(NAMES)
+
+
+@pytest.mark.parametrize("first", NAMES)
+def test_the_short_way_comes_to_the_same_state(first: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Whether a server takes it depends on what else it has seen, so replicas take both."""
+    twins = Twins((first, NAMES[NAMES.index(first) - 1]), 1)
+    short, general = (clients[0] for clients in twins.clients)
+    look_up, taken = together_module._plain, list[Any]()
+
+    def counted(*args: Any) -> Any:
+        taken.append(look_up(*args))
+        return taken[-1]
+
+    for _ in range(100):
+        operations = [
+            [reference, *drawn(TABLES[kind], twins.random, twins.number)]
+            for reference, kind in zip(twins.references, twins.kinds, strict=True)
+        ]
+        for operation in operations:
+            resource = twins.logs[0].mux.directory.named(operation[0][0])
+            operation[0] = operation[0] if resource is None else resource.id
+        if twins.random.random() < 0.7:
+            operations.insert(0, [0, "together", [2]])
+        monkeypatch.setattr(together_module, "_plain", counted)
+        answers = send(short, *operations)
+        monkeypatch.setattr(together_module, "_plain", lambda *_: None)
+        assert send(general, *operations) == answers
+        assert twins.logs[0].mux.digest() == twins.logs[1].mux.digest()
+        assert len({log.mux.sessions.kept.size_bytes for log in twins.logs}) == 1
+    assert any(taken)
 
 
 @pytest.mark.parametrize(

@@ -228,7 +228,8 @@ class CommandRunner:
             positions = range(1 + len(operations))
             answers = Answers([None] * len(positions), dict.fromkeys(positions, cut))
         else:
-            answers = self._together.do(session, operations)
+            is_judged = self._sessions.policy.is_active
+            answers = self._together.do(session, operations, is_judged=is_judged)
         size_bytes = answers.size_bytes
         for position, error in answers.errors.items():
             fields, error_bytes = carry_error(error)

@@ -18,6 +18,9 @@ refused is answered with its error, the marker with its position, and all others
 A MACHINE THAT FAILS while it is tried costs its resource. One that fails when it was accepted costs
 all resources that have done their part, as nobody can take that back. A server that applies the
 entries again, and is told of these faults, comes to the same.
+
+THE USUAL commands take a short way (`_plain`). Servers may differ in which way they take, so both
+must come to the same.
 """
 
 from __future__ import annotations
@@ -127,15 +130,30 @@ class _Plan:
     opened: set[str] = attrs.field(factory=set)
     """Those that the session will have open, and has not yet."""
     events: int = 0
+    """What they may tell watchers."""
 
-    def count_events(self, count: int) -> None:
-        """Note what a command may tell watchers. Raises LimitExceeded where all tell too much."""
-        self.events += count
-        if self.events > EVENTS_MAX:
-            raise LimitExceeded(
-                f"this transaction may be more than {EVENTS_MAX} events for those who watch: "
-                "do less at once"
-            )
+
+_Plain = tuple[Resource, Callable[..., object], str, list[Any]]
+"""A command's resource, the function of its machine, its name and its arguments."""
+
+
+def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | None:
+    """Look the commands up, if they are the usual: without a fence, with arguments that need no
+    check, and each to another resource that is open.
+    """
+    found: dict[Resource, _Plain] = {}
+    for operation in operations:
+        if len(operation) != 3 or type(operation[0]) is not int:
+            return None
+        reference, name, args = operation
+        resource = session.opened.get(reference)
+        if resource is None or resource in found:
+            return None
+        command = resource.commands.get(name)
+        if command is None or tuple(map(type, args)) not in command.plain:
+            return None
+        found[resource] = resource, command.function, name, args
+    return [*found.values()]
 
 
 class Together:
@@ -161,37 +179,45 @@ class Together:
         self._miss = miss
         self._trial = _TrialContext(context)
 
-    def do(self, session: Session, operations: Sequence[list[Any]]) -> Answers:
-        """Do the commands behind a marker, whose entry the context is at."""
-        context, count, plan = self._context, len(operations), _Plan(session, operations)
-        context.count_work(PART * count)
-        trial = self._trial
-        trial.time, trial.session, trial.work = context.time, session.id, 0
-        for position in range(count):
-            error = self._try(plan, position)
-            if error is not None:
-                context.resource = self._directory.itself
-                context.count_work(0 if type(error) is ResourceBroken else trial.work)
-                errors = _not_done(position, range(count)) | {1 + position: error}
-                return Answers([position, *[None] * count], errors)
-        return self._apply_all(session, operations)
+    def do(self, session: Session, operations: Sequence[list[Any]], *, is_judged: bool) -> Answers:
+        """Do the commands behind a marker, whose entry the context is at.
 
-    def _apply_all(self, session: Session, operations: Sequence[list[Any]]) -> Answers:
+        `is_judged`: there are rules or quotas to keep to.
+        """
+        context, count, trial = self._context, len(operations), self._trial
+        context.count_work(PART * count)
+        trial.time, trial.session, trial.work = context.time, session.id, 0
+        plain = None if is_judged or context.known else _plain(session, operations)
+        refused = self._try_plain(plain) if plain else self._try_all(_Plan(session, operations))
+        if refused is None:
+            return self._apply_all(session, operations, plain)
+        position, error = refused
+        context.resource = self._directory.itself
+        context.count_work(0 if type(error) is ResourceBroken else trial.work)
+        errors = _not_done(position, range(count)) | {1 + position: error}
+        return Answers([position, *[None] * count], errors)
+
+    def _apply_all(
+        self, session: Session, operations: Sequence[list[Any]], plain: list[_Plain] | None
+    ) -> Answers:
         """Do commands that have all been accepted."""
         context, answers = self._context, Answers([None])
         done: dict[Resource, str] = {}
         for position, operation in enumerate(operations):
             context.index += 1
-            reference, name, args = operation[0], operation[1], operation[2]  # its fence held
+            reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
                 if resource is None:
-                    value, size_bytes = self._apply(session, operation[:3])
+                    value, size_bytes = self._apply(session, operation[:3])  # its fence has held
                 else:
                     if resource.touched < self._changes.period:
                         self._changes.touch_resource(resource)
-                    context.resource = resource
-                    value, size_bytes = resource.call(context.for_machine(), name, args), 0
+                    context.resource, size_bytes = resource, 0
+                    if plain is None:
+                        value = resource.call(context.for_machine(), name, args)
+                    else:
+                        value = plain[position][1](resource.machine, context.for_machine(), *args)
                     if value is not context.index:  # the usual answer needs no look
                         value, size_bytes = carry(value)
             except BaseException as error:  # noqa: BLE001 - it was accepted, so it is a fault
@@ -206,32 +232,54 @@ class Together:
                 done[context.resource] = name
         return answers
 
-    def _try(self, plan: _Plan, position: int) -> CommandError | None:
-        """Try one command. Return what keeps all from being done, if anything does."""
-        context, operation = self._context, plan.operations[position]
-        reference, name = operation[0], operation[1]
-        resource = self._directory.itself
-        try:
-            self._directory.admit(context, operation, position)
-            is_plain = type(reference) is int and len(operation) == 3
-            found = plan.session.opened.get(reference) if is_plain else None
-            resource = context.resource = found or self._resource_of(plan, position)
-            if self._is_accepted(plan, resource, position):
-                return None
-        except CommandError as error:
-            if isinstance(error, UnknownType) and resource.id == DIRECTORY:
-                context.index += 1 + position
-                raise self._miss(error, operation) from error
+    def _try_plain(self, commands: list[_Plain]) -> tuple[int, CommandError] | None:
+        """Do what `_try_all` does, for commands that need no plan."""
+        context, trial, events = self._context, self._trial, 0
+        for position, (resource, function, name, args) in enumerate(commands):
+            context.resource, trial.index = resource, context.index + 1 + position
+            try:
+                if len(resource.sessions) > 1:
+                    events = _checked_events(events + resource.machine.events_of(name, args))
+                function(resource.machine, trial, *args)
+            except _Accepted:
+                continue
+            except BaseException as error:  # noqa: BLE001 - a refusal, or the resource's end
+                return position, self._refusal(resource, name, position, error)
+            return position, _nothing_to_do(resource, name)
+        return None
+
+    def _try_all(self, plan: _Plan) -> tuple[int, CommandError] | None:
+        """Try each command. Return the first that keeps all from being done, and why."""
+        context = self._context
+        for position, operation in enumerate(plan.operations):
+            resource = self._directory.itself
+            try:
+                self._directory.admit(context, operation, position)
+                resource = context.resource = self._resource_of(plan, position)
+                if not self._is_accepted(plan, resource, position):
+                    return position, _nothing_to_do(resource, operation[1])
+            except BaseException as error:
+                if isinstance(error, UnknownType) and resource.id == DIRECTORY:
+                    context.index += 1 + position
+                    raise self._miss(error, operation) from error
+                return position, self._refusal(resource, operation[1], position, error)
+        return None
+
+    def _refusal(
+        self, resource: Resource, name: str, position: int, error: BaseException
+    ) -> CommandError:
+        """Return the answer of a command that raised when it was tried."""
+        if isinstance(error, CommandError):
             refusal = resource.refusal(error)
             try:
                 carry_error(refusal)
             except BadAnswer as bad:
-                return self._fail_in_trial(resource, _call(name, position), bad)
-            return refusal
-        except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
-            return self._fail_in_trial(resource, _call(name, position), error)
-        what = f"{name!r} of {resource.describe()} has nothing to do"
-        return NotDone(f"{what}: a condition does not hold, or it is so already")
+                error = bad
+            else:
+                return refusal
+        if resource.id not in self._directory.resources:
+            self._directory.add(resource)  # it was to be made, and is made broken
+        return self._context.quarantine(resource, _call(name, position), error)
 
     def _is_accepted(self, plan: _Plan, resource: Resource, position: int) -> bool:
         """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
@@ -242,7 +290,7 @@ class Together:
                 return True  # all were, and one failed when it was done
             context.heed(resource, _call(name, position))
         if len(resource.sessions) > 1:
-            plan.count_events(resource.machine.events_of(name, args))
+            plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
@@ -279,16 +327,12 @@ class Together:
         self._trial.work += context.work
         return context.is_accepted
 
-    def _fail_in_trial(self, resource: Resource, call: str, error: BaseException) -> CommandError:
-        """Break a resource whose machine has failed; one that was to be made is made broken."""
-        if resource.id not in self._directory.resources:
-            self._directory.add(resource)
-        return self._context.quarantine(resource, call, error)
-
     def _resource_of(self, plan: _Plan, position: int) -> Resource:
         """Find what a command is for; where it is to be made, one that nobody will see."""
         context, directory, session = self._context, self._directory, plan.session
         reference, name, _, *fence = plan.operations[position]
+        if type(reference) is int and not fence and reference in session.opened:
+            return session.opened[reference]
         context.resource = directory.itself
         if type(name) is FailingName:
             return directory.itself  # it is not tried, and its type may be unknown here
@@ -327,6 +371,21 @@ class Together:
                 cause = error if fault is None else KnownFault(fault)
                 what = f"{BESIDE} {str(failed)!r}, which failed"
                 context.quarantine(resource, repr(name), cause, what)
+
+
+def _checked_events(count: int) -> int:
+    """Return how many events all commands may tell watchers. Raises LimitExceeded for too many."""
+    if count > EVENTS_MAX:
+        raise LimitExceeded(
+            f"this transaction may be more than {EVENTS_MAX} events for those who watch: "
+            "do less at once"
+        )
+    return count
+
+
+def _nothing_to_do(resource: Resource, name: str) -> NotDone:
+    what = f"{name!r} of {resource.describe()} has nothing to do"
+    return NotDone(f"{what}: a condition does not hold, or it is so already")
 
 
 def _refers_to(reference: int | list[Any], resource: Resource) -> bool:

@@ -185,7 +185,7 @@ def _unlisted(files: Files) -> Iterator[SegmentEntry]:
     """Yield the segments that are there, by their headers, where no MANIFEST says which count."""
     for name in files.list(SUBDIR):
         stem = name.removesuffix(".seg")
-        if stem.isdecimal():
+        if stem.isdecimal() and len(stem) <= 20:  # no 64-bit number is longer
             yield SegmentEntry(int(stem), first_index_of(files, f"{SUBDIR}/{name}"))
 
 
