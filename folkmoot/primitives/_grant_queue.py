@@ -440,6 +440,8 @@ class GrantQueue:
         return [self.size, self.last_order, self.tokens.last, list(map(_fields, self)), promoted]
 
     def restore(self, data: list[Any]) -> None:
+        if len(data) == 3:
+            data = _from_first_release(*data)
         self.size, self.last_order, self.tokens.last, claims, promoted = data
         self._promoted = dict(promoted) or None
         for fields in claims:
@@ -509,6 +511,12 @@ class GrantQueue:
 HEIR = "heir:"
 _DEADLINE = "wait:"
 _HOLDING = "hold:"
+
+
+def _from_first_release(last_order: int, last_token: int, claims: list[list[Any]]) -> list[Any]:
+    """Convert a snapshot of 0.1.0: its size was always 1, and each claim had its promotion."""
+    promoted = [(one[0], one[6]) for one in claims if one[6] and not one[7]]  # of those that wait
+    return [1, last_order, last_token, [one[:6] + one[7:] for one in claims], promoted]
 
 
 def _deadline_key(claim: Claim) -> str:

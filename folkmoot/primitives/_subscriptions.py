@@ -432,8 +432,8 @@ class WatchedMachine(SubscribedMachine):
 
     def restore(self, data: Any) -> None:
         """Take what `snapshot` gave."""
-        state, subscriptions = data
-        self.load(state)
+        *state, subscriptions = data
+        self.load(state[0] if len(state) == 1 else state)  # 0.1.0 had no list around the state
         self._subscriptions.restore(subscriptions)
 
     def idle(self) -> bool:

@@ -120,6 +120,8 @@ class LockMachine(HeldMachine):
         """Take what `state` gave."""
         self._delayed_until, grants = data
         super().load(grants)
+        if self._delayed_until is not None:
+            self._grants.size = 0  # a snapshot of 0.1.0 has no size
 
     def _end_delay(self, context: Context) -> None:
         self._delayed_until = None

@@ -214,7 +214,7 @@ class History:
             case 6 if random.random() < 0.1:
                 return encode_restored(random.randrange(9))
             case 7 if random.random() < 0.5:
-                return Group(Kind.INITIALIZE, 1, b"")
+                return Group(Kind.INITIALIZE, 1, bytes(16))
             case _:
                 return self.commands(one)
 

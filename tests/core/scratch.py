@@ -267,7 +267,7 @@ class Log:
         return self.batch(Group(Kind.TICK, 1, b""))
 
     def initialize(self) -> Applied:
-        return self.batch(Group(Kind.INITIALIZE, 1, b""))
+        return self.batch(Group(Kind.INITIALIZE, 1, bytes(16)))
 
     def expire(self, session_id: int) -> Applied:
         return self.batch(encode_expire(session_id))

@@ -52,6 +52,8 @@ ASIDE_MAX = 3_000
 """The same for what no command of the batch does: one batch sees to sessions that ended, or
 did not read, which takes some 10 ms; then the next ones go on.
 """
+FIRST_ASIDE_MAX = 50_000
+"""The same in entries of 0.1.0."""
 LOSS = 10
 """As how many events it counts that a machine hears of a session's end, or of one that does not
 read.
@@ -132,6 +134,7 @@ class EntryContext(ReadContext):
         "first_index",
         "handed",
         "is_full",
+        "is_first_release",
         "journal",
         "known",
         "levels",
@@ -165,6 +168,10 @@ class EntryContext(ReadContext):
         self.retained = 0
         self.levels: Levels = {}
         """What all members know (core/levels.py), as of this entry."""
+        self.is_first_release = False
+        """Whether the entry's leader ran 0.1.0, which knew no levels. Its batches did more, and
+        what it acknowledged behind them may rest on that: so they are applied as it did.
+        """
         self.unsettled = False
         self.overflowed: dict[int, dict[int, bool]] = {}
         """Sessions over their bounds, each with the resources that told it something since, the one
@@ -216,6 +223,12 @@ class EntryContext(ReadContext):
         """The version that the present machine is to behave like (see `Context.version`)."""
         resource = self.resource
         return max(resource.version, level_of(self.levels, resource.type_name))
+
+    def aside_max(self, *, is_going_on: bool = False) -> int:
+        """Return ASIDE_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
+        if self.is_first_release:
+            return FIRST_ASIDE_MAX // 4 if is_going_on else FIRST_ASIDE_MAX
+        return ASIDE_MAX
 
     @staticmethod
     def accept() -> None:

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.context import ASIDE_MAX, EntryContext
+from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
@@ -31,6 +31,8 @@ from folkmoot.core.state.snapshot_freeze import Changes
 
 DUE_MAX = 800
 """Deadlines that a batch fires: some 10 ms of work."""
+FIRST_DUE_MAX = 2000
+"""The same in entries of 0.1.0."""
 DUE_SHARE = 256
 """It fires one in so many of all that there are on top. Else a client that goes on setting more
 than DUE_MAX in each batch would make what is overdue grow for as long as it does.
@@ -113,7 +115,7 @@ class EntryFrame:
         leaving = sessions.leaving.values() if time >= sessions.leave_at else ()
         if not (sessions.cut or leaving):
             return
-        told_max = context.told + ASIDE_MAX
+        told_max = context.told + context.aside_max(is_going_on=True)
         work = [one for one in leaving if sessions.over_at(one) <= time]
         work += sessions.cut.values()
         for session in sorted(work, key=_what_is_left):
@@ -136,7 +138,8 @@ class EntryFrame:
     def _fire(self) -> None:
         """Fire what is due, as far as one batch goes."""
         context, deadlines = self.context, self._deadlines
-        for due in deadlines.due(context.time, DUE_MAX + len(deadlines) // DUE_SHARE):
+        due_max = FIRST_DUE_MAX if context.is_first_release else DUE_MAX
+        for due in deadlines.due(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.is_half_full:
                 break  # the batch's own commands may tell as much again
             resource = self._directory.resources[due[1]]
@@ -230,7 +233,7 @@ class EntryFrame:
         for resource_id in [one for one in lost if one not in self._directory.resources]:
             del lost[resource_id]
         self._sessions.cut[session.id] = session
-        self._tell_session(session, ASIDE_MAX)
+        self._tell_session(session, context.aside_max())
         if context.over_bounds(session.events):
             self.end(session, "expired", early=True)
 

@@ -82,8 +82,7 @@ class Multiplexer:
     def __init__(self, registry: Registry, limits: LimitsConfig) -> None:
         self.index = 0
         self.time = 0
-        self.unix_offset = 0
-        """Unix time less log time, in ms, as the present leader began: for people only."""
+        self._unix_offset = 0
         self.epoch = 0
         """How often a backup was restored to begin the cluster anew."""
         self.sessions = SessionTable(limits.kept_bytes_max, limits.sessions_max)
@@ -183,6 +182,18 @@ class Multiplexer:
     @levels.setter
     def levels(self, levels: Levels) -> None:
         self._frame.context.levels = levels
+
+    @property
+    def unix_offset(self) -> int | None:
+        """Unix time less log time, in ms, as the present leader began: for people only.
+
+        None where that leader runs 0.1.0, which told no time. By this its entries are known.
+        """
+        return None if self._frame.context.is_first_release else self._unix_offset
+
+    @unix_offset.setter
+    def unix_offset(self, offset: int | None) -> None:
+        self._frame.context.is_first_release, self._unix_offset = offset is None, offset or 0
 
     def save_before(self, batch: Batch, is_late: Callable[[], bool]) -> bool:
         """Serialise for the freeze under way what the next batch is going to change.
@@ -350,7 +361,7 @@ class Multiplexer:
         found.index, found.time, found.epoch = restore.index, restore.time, restore.epoch
         found.levels = restore.levels
         found.unix_offset = restore.unix_offset
-        found.journal.begin(restore.time, restore.unix_offset)
+        found.journal.begin(restore.time, restore.unix_offset or 0)
         found._changes.begin(found.index)
         found._frame.forget_full()
         for resource_id in restore.broken:
@@ -427,9 +438,9 @@ class Multiplexer:
     def _initialize(self, group: Group, index: int) -> None:
         self.sessions.floor = self.time
         node_id, unix_ms = group.payload[:8], int.from_bytes(group.payload[8:])
-        if unix_ms:
-            self.unix_offset = unix_ms - self.time
-        self.journal.leads(self.time, index, int.from_bytes(node_id), self.unix_offset)
+        offset = unix_ms - self.time if unix_ms else self._unix_offset
+        self.unix_offset = offset if group.payload else None
+        self.journal.leads(self.time, index, int.from_bytes(node_id), self._unix_offset)
 
     def _open_session(self, group: Group, index: int) -> None:
         try:

@@ -621,7 +621,9 @@ class Directory(PolicyCommands):
                 context.heed(resource, "idle()")
                 context.withhold()
                 machine = resource.machine  # one that has to stay goes with its next use
-                is_idle = machine.idle() and machine.stays_until <= context.index
+                is_idle = machine.idle() and (
+                    context.is_first_release or machine.stays_until <= context.index
+                )
             except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
                 context.quarantine(resource, "idle()", error)
                 continue

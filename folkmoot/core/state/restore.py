@@ -78,6 +78,7 @@ class Restore:
         self.time = 0
         self.epoch = 0
         self.levels: Levels = {}
+        self.unix_offset: int | None = 0
         self._directory = directory
         self._sessions = sessions
         self._deadlines = deadlines
@@ -150,7 +151,7 @@ class Restore:
         self.levels = more[0] if more else {}
         if not is_dict_of(int, self.levels):
             raise TypeError(f"levels {self.levels!r:.80}")
-        self.unix_offset = more[1] if len(more) > 1 else 0
+        self.unix_offset = more[1] if len(more) > 1 else None
         self._sessions.policy = Policy.of(more[2:])
 
     def _take_resource(self, fields: list[Any]) -> None:
@@ -247,7 +248,12 @@ class Restore:
 
 
 def encode_core(
-    index: int, time: int, sessions: SessionTable, epoch: int, levels: Levels, unix_offset: int
+    index: int,
+    time: int,
+    sessions: SessionTable,
+    epoch: int,
+    levels: Levels,
+    unix_offset: int | None,
 ) -> bytes:
     """Make the record of the core."""
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]

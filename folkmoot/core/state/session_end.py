@@ -12,7 +12,7 @@ from itertools import islice
 
 from folkmoot.core.audit import Audited
 from folkmoot.core.state.apply_results import Applied, Ended
-from folkmoot.core.state.context import ASIDE_MAX, LOSS, EntryContext
+from folkmoot.core.state.context import LOSS, EntryContext
 from folkmoot.core.state.journal import OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
@@ -46,7 +46,7 @@ class SessionEnd:
         context.dirty.pop(session.id, None)
         context.overflowed.pop(session.id, None)
         if not early or not left.opened:
-            self.tell_resources(left, ASIDE_MAX)
+            self.tell_resources(left, context.aside_max())
         applied.ended.append(Ended(session.id, reason, context.index))
 
     def tell_resources(self, session: Session, told_max: int) -> None:

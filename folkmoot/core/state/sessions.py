@@ -239,6 +239,8 @@ class Session:
 
         `shared`: see `PendingEvents.restore`.
         """
+        if type(data[-4]) is not list:  # a record of 0.1.0 ends with `opened`
+            data = [*data, [], [], None, []]
         *fields, results, events, opened, choices, blocked, heir, taken = data
         session = cls(*fields)
         session.choices = tuple(choices)

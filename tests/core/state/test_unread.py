@@ -75,7 +75,7 @@ def test_who_reads_no_grants_ends_however_many_they_are(monkeypatch: pytest.Monk
     that a second had time for.
     """
     monkeypatch.setattr(context, "TOLD_MAX", 30)
-    monkeypatch.setattr(session_end, "ASIDE_MAX", 30)
+    monkeypatch.setattr(context, "ASIDE_MAX", 30)
     log = Log(SMALL)
     writer = log.client("writer", 3_600_000)
     resource = writer.open("scratch")

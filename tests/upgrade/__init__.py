@@ -1,0 +1,1 @@
+"""What earlier releases have written, read by this one."""

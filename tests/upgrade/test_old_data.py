@@ -1,0 +1,119 @@
+"""This release goes on with the files of each earlier one, which `old_data.py` had it write."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import folkmoot
+from folkmoot.cli.processes import LocalCluster, LocalServer, plan
+from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write
+
+pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+
+ARCHIVES = sorted(Path(__file__).parent.glob("*.tar.xz"))
+MACHINE = "tests.upgrade.old_data:Tally"
+
+
+@pytest.fixture(scope="module")
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+@pytest.fixture(params=ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
+def expected(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    """Unpack a release's files, and return what it read of them itself."""
+    with tarfile.open(request.param) as tar:
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        tar.extractall(tmp_path)
+    return json.loads((tmp_path / "expected.json").read_text())
+
+
+def lay_out(directory: Path, count: int) -> LocalCluster:
+    """The ports of back then may be taken, so the servers move to others."""
+    members = plan(count, 0)
+    addresses = [one for member in members for one in (member.peer_address, member.client_address)]
+    configure(directory, [int(address.rpartition(":")[2]) for address in addresses])
+    return LocalCluster(directory, [LocalServer(one, directory, [MACHINE]) for one in members])
+
+
+@asynccontextmanager
+async def serving(servers: LocalCluster) -> AsyncIterator[folkmoot.Cluster]:
+    try:
+        servers.start()
+        await servers.wait_ready(25)
+        async with folkmoot.open(servers.url) as cluster:
+            yield cluster
+    finally:
+        servers.kill()
+
+
+def run(*arguments: str) -> None:
+    command = [sys.executable, "-m", "folkmoot", *arguments]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+
+
+async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str, Any]:
+    """Return the data that must be there from now on."""
+    for part in PARTS:
+        grants = expected["grants"][part]
+        assert await read(cluster, part) == expected["data"][part]
+        assert await read_grants(cluster, part) == grants
+        await cluster.lock(f"{part}/lock").break_lock()
+        session, token = (await read_grants(cluster, part))["holder"]
+        assert session == grants["waiters"][0]
+        assert token > grants["holder"][1]
+    await write(cluster, "new")
+    return {**expected["data"], "new": await read(cluster, "new")}
+
+
+def test_there_are_files_of_the_first_release() -> None:
+    assert ARCHIVES[0].name == "0.1.0.tar.xz"
+
+
+async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) -> None:
+    async with folkmoot.open(tmp_path / "embedded", machines=[Tally]) as cluster:
+        data = {part: await read(cluster, part) for part in PARTS}
+        assert data == expected["embedded"]["data"]
+        await write(cluster, "new")
+        data["new"] = await read(cluster, "new")
+    async with folkmoot.open(tmp_path / "embedded", machines=[Tally]) as cluster:
+        assert {part: await read(cluster, part) for part in data} == data
+
+
+@pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
+async def test_servers_keep_their_data_and_sessions(
+    tmp_path: Path, expected: Any, name: str, count: int
+) -> None:
+    servers = lay_out(tmp_path / name, count)
+    async with serving(servers) as cluster:
+        data = await check_and_go_on(cluster, expected[name])
+        run("snapshot", "save", str(tmp_path / "new.fm"), "--url", servers.url)  # this compacts
+    async with serving(servers) as cluster:
+        assert {part: await read(cluster, part) for part in data} == data
+
+
+@pytest.mark.parametrize("source", ["backup", "directory"])
+async def test_a_cluster_is_restored(tmp_path: Path, expected: Any, source: str) -> None:
+    backup, parts = tmp_path / "three" / "backup.fm", PARTS[:1]
+    if source == "directory":
+        backup, parts = tmp_path / "saved.fm", PARTS
+        directory = tmp_path / "three" / "node-1"
+        run("snapshot", "save", str(backup), f"--data={directory}", f"--machine={MACHINE}")
+    servers = lay_out(tmp_path, 1)
+    config = servers.servers[0].config_path
+    run("snapshot", "restore", str(backup), f"--config={config}", f"--machine={MACHINE}")
+    async with serving(servers) as cluster:
+        for part in parts:
+            assert await read(cluster, part) == expected["three"]["data"][part]
+            async with cluster.lock(f"{part}/lock").hold(timeout=5) as held:
+                assert held.token > expected["three"]["grants"][part]["holder"][1]
