@@ -38,7 +38,8 @@ from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError,
 from folkmoot.transport.codec import announced, count_parts, pack, pack_checked, unpack
 from folkmoot.transport.frame import encode_frame
 
-PROTOCOL_VERSION = 1
+PROTOCOL_VERSION = 2
+"""1 was that of 0.1.0, whose locks and counters had other events and answers."""
 SECRET_BYTES = 16
 NIL = b"\xc0"
 DIRECTORY = 0

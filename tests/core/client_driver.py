@@ -6,7 +6,7 @@ import random
 from typing import Any
 
 from folkmoot.core.batch import COMMANDS_HEADER
-from folkmoot.core.client_frames import FrameType, decode, decode_operations
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, decode_operations
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import Event
@@ -143,7 +143,9 @@ class Driver:
         """The attempt succeeds, and the server says WELCOME."""
         self.connected()
         self.turn()
-        self.receive(FrameType.WELCOME, 1, cluster, node, leader, leader_address, limits or {})
+        self.receive(
+            FrameType.WELCOME, PROTOCOL_VERSION, cluster, node, leader, leader_address, limits or {}
+        )
 
     def connected(self) -> None:
         """The present attempt succeeds."""
@@ -177,7 +179,9 @@ class Driver:
         assert self.core.connector.trial is not None
         self.core.connected(self.core.connector.trial.number, self.now)
         self.turn()
-        self.trial_receives(FrameType.WELCOME, 1, CLUSTER, node, leader, leader_address, {})
+        self.trial_receives(
+            FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, node, leader, leader_address, {}
+        )
 
     def trial_serves(self) -> None:
         """It answers the question that was asked to see whether it does."""

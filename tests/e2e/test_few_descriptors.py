@@ -12,7 +12,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.processes import free_ports
-from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from tests.e2e.test_cli_servers import PROGRAM, until
 
 pytestmark = pytest.mark.e2e
@@ -49,7 +49,7 @@ async def write_among_idle_clients(port: int, idle: contextlib.ExitStack) -> Non
         await values.set("first", b"")
         connections_max = (await cluster.status())["connections_max"]
         assert 40 < connections_max < 100, "the server has raised its limit, and keeps some"
-        hello = encode(FrameType.HELLO, 1, "client", b"", 0, "idle")
+        hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "idle")
         for _ in range(120):
             one = idle.enter_context(socket.create_connection(("127.0.0.1", port), 5))
             one.sendall(hello)

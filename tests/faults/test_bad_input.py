@@ -13,7 +13,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.batch import COMMANDS_HEADER
-from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.replica import standing
 from folkmoot.node import Node
@@ -72,7 +72,7 @@ REFUSED_BEFORE_HELLO = {
     "not msgpack": (frame(FrameType.HELLO, b"\xc1\xc1"), ""),
     "nested": (frame(FrameType.HELLO, b"\x91" * 5000), ""),
     "wrong shape": (frame(FrameType.HELLO, msgpack.packb([1, 2])), "5 fields"),
-    "wrong types": (encode(FrameType.HELLO, 1, 2, b"", 0, ""), "field 2"),
+    "wrong types": (encode(FrameType.HELLO, PROTOCOL_VERSION, 2, b"", 0, ""), "field 2"),
     "negative": (encode(FrameType.HELLO, -1, "client", b"", 0, ""), "below zero"),
 }
 
@@ -88,13 +88,13 @@ async def test_a_malformed_first_frame_closes_only_its_connection(node: Node, ca
 
 async def test_another_version_names_both(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, 99, "client", b"", 0, "x"))
-        assert "version 99, this server 1" in await raw.reason()
+        await raw.send(encode(FrameType.HELLO, 1, "client", b"", 0, "x"))  # as 0.1.0 does
+        assert "version 1, this server 2" in await raw.reason()
 
 
 async def test_another_cluster_names_both(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, 1, "client", b"\xab" * 16, 0, "x"))
+        await raw.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"\xab" * 16, 0, "x"))
         reason = await raw.reason()
     assert "ab" * 16 in reason
     assert node.status()["cluster_id"] in reason
@@ -102,7 +102,7 @@ async def test_another_cluster_names_both(node: Node) -> None:
 
 async def test_a_member_at_the_clients_listener_is_told_where_to_go(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, 1, "peer", b"", 2, "1"))
+        await raw.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", b"", 2, "1"))
         assert "role 'peer'" in await raw.reason()
 
 
@@ -114,7 +114,7 @@ async def test_who_does_not_say_hello_is_closed_after_its_time(node: Node) -> No
 
 async def test_a_truncated_frame_and_a_reset_do_no_harm(node: Node) -> None:
     async with connect(node.client_address) as raw:
-        await raw.send(encode(FrameType.HELLO, 1, "client", b"", 0, "x")[:-3])
+        await raw.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "x")[:-3])
     assert await lives(node)
 
 
@@ -266,7 +266,7 @@ async def test_a_member_with_another_replicated_limit_is_named_before_the_cluste
         assert caught.value.applied == "no"
 
 
-def hello(cluster_id: bytes, sender: int, to: int, version: int = 1) -> bytes:
+def hello(cluster_id: bytes, sender: int, to: int, version: int = PROTOCOL_VERSION) -> bytes:
     """What a member says first."""
     info = ["there:1", "there:2", {"directory_id": b"a directory's id"}]
     told = {"to": to, "info": info, "is_founded": True, "beginning": {}}
@@ -283,7 +283,10 @@ async def test_a_stranger_on_the_members_listener_is_refused_by_name() -> None:
             (hello(cluster_id, 2, 3), "start it on the right one"),
             (hello(cluster_id, 2, 1), "start it on the right one"),
             (hello(cluster_id, 2, 1, version=7), "version 7"),
-            (encode(FrameType.HELLO, 1, "client", b"", 0, "x"), nodes[0].client_address),
+            (
+                encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "x"),
+                nodes[0].client_address,
+            ),
             (frame(33, b"junk"), "before HELLO"),
         ]
         for data, named in cases:

@@ -9,7 +9,13 @@ from typing import Any
 import attrs
 
 from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import DIRECTORY, FrameType, encode, encode_commands
+from folkmoot.core.client_frames import (
+    DIRECTORY,
+    PROTOCOL_VERSION,
+    FrameType,
+    encode,
+    encode_commands,
+)
 from folkmoot.core.config import LimitsConfig, limits_for_clients
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.raft import messages
@@ -75,7 +81,7 @@ def server_frames() -> list[tuple[int, bytes]]:
     """Return a frame of each type that a server sends to a client, in a possible order."""
     limits = {**limits_for_clients(LimitsConfig()), "members": ["b:1"]}
     return split(
-        encode(FrameType.WELCOME, 1, CLUSTER_ID, 1, 1, "a:1", limits),
+        encode(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER_ID, 1, 1, "a:1", limits),
         encode(FrameType.SESSION, 7, 3000, 10, 0),
         encode(FrameType.RESULTS, 1, 12, [[5, 1, None], None], [[1, "fenced", "no", None]]),
         encode(FrameType.EVENTS, [[13, 0, [pack([5, "changed", 1])]]]),

@@ -245,6 +245,12 @@ def load_manifest(files: Files) -> Manifest:
     return manifest
 
 
+def is_outdated(files: Files) -> bool:
+    """Say whether the file, which has been verified, is in an earlier version of its format."""
+    version: int = struct.unpack_from("<8sI", files.read(NAME))[1]
+    return version < _VERSION
+
+
 def replace_manifest(files: Files, manifest: Manifest) -> None:
     """Replace the file, durably. Cut short anywhere, the old one or the new one stands."""
     data = encode_manifest(manifest)

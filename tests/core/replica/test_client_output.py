@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType, decode, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica import client_output, status
 from folkmoot.core.replica.client_output import TURN_BYTES, TURN_S
@@ -308,7 +308,9 @@ def test_a_connection_resumes_one_session_at_a_time() -> None:
     stranger = ClientConnection(link, client.clients.answers.unflushed)
     world[1].replica.add_connection(stranger)
     resume = encode(FrameType.RESUME_SESSION, client.session_id, b"x" * 16, 0, 1)
-    frames = encode(FrameType.HELLO, 1, "client", b"", 0, "stranger") + resume + resume
+    frames = (
+        encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "stranger") + resume + resume
+    )
     client.clients.backlog.add(stranger, FrameReader(1 << 20).feed(frames))
     world.step()
     assert "RESUME_SESSION on a connection that has a session" in link.reason

@@ -7,7 +7,14 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import RESUMED, FrameType, decode, encode, encode_commands
+from folkmoot.core.client_frames import (
+    PROTOCOL_VERSION,
+    RESUMED,
+    FrameType,
+    decode,
+    encode,
+    encode_commands,
+)
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.replica.client_turns import SHARE, TURN, TURN_S
 from folkmoot.core.replica.command_gate import ACKNOWLEDGE_S
@@ -47,7 +54,7 @@ class Client:
         self.connection = ClientConnection(self.link, self.clients.answers.unflushed, origin)
         member.replica.add_connection(self.connection)
         self.sequence = self.low_water = 0
-        self.tell(encode(FrameType.HELLO, 1, "client", b"", 0, "by hand"))
+        self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand"))
         secret = b"secret %9d" % len(self.clients.connections)
         self.tell(encode(FrameType.OPEN_SESSION, secret, 1000_000, "by hand"))
         world.until(lambda: self.heard(FrameType.SESSION))
@@ -354,7 +361,7 @@ def resumed(world: Members, client: Client, node_id: int = 1) -> Client:
     new.connection = ClientConnection(new.link, new.clients.answers.unflushed)
     new.session_id, new.sequence, new.low_water = client.session_id, 0, 0
     world[node_id].replica.add_connection(new.connection)
-    hello = encode(FrameType.HELLO, 1, "client", b"", 0, "by hand")
+    hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
     secret = b"secret %9d" % 1
     new.tell(hello + encode(FrameType.RESUME_SESSION, client.session_id, secret, 0, 1))
     return new

@@ -8,7 +8,14 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.client_frames import SMALL_BYTES_MAX, FrameType, decode, encode, encode_commands
+from folkmoot.core.client_frames import (
+    PROTOCOL_VERSION,
+    SMALL_BYTES_MAX,
+    FrameType,
+    decode,
+    encode,
+    encode_commands,
+)
 from folkmoot.core.config import LimitsConfig, NodeConfig
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.clients import Clients
@@ -285,7 +292,7 @@ def test_only_a_client_with_a_session_may_send_large_frames() -> None:
     clients, link = world[1].replica.clients, Link()
     connection = ClientConnection(link, clients.answers.unflushed)
     world[1].replica.add_connection(connection)
-    hello = encode(FrameType.HELLO, 1, "client", b"", 0, "by hand")
+    hello = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
     clients.backlog.add(connection, FrameReader(1 << 20).feed(hello))
     world.step()
     assert link.frame_bytes_max == SMALL_BYTES_MAX

@@ -143,6 +143,7 @@ def test_a_server_that_was_started_as_another_one_at_first_is_itself_later() -> 
     ("at", "value", "told"),
     [
         (0, 99, "member 2 speaks protocol version 99"),
+        (0, 1, "member 2 speaks protocol version 1"),  # 0.1.0
         (1, "client", "clients connect to c1:1"),
         (2, b"another cluster!", "member 2 belongs to cluster"),
         (3, 1, "is no other member"),

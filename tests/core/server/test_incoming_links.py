@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.server import incoming_links
 from folkmoot.core.server.incoming_links import STRANGERS_MAX, IncomingLinks
@@ -15,7 +15,7 @@ from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
 from tests.core.replica.test_connection import FakeLink
 
-HELLO = encode(FrameType.HELLO, 1, "client", b"", 0, "test")
+HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
 
 
 class Link(FakeLink):

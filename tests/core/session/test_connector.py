@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OtherCluster, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.addresses import Addresses, Peer
@@ -124,7 +124,7 @@ def test_the_clients_of_a_cluster_do_not_go_to_a_new_leader_all_at_once() -> Non
     for seed in range(50):
         addresses = Addresses(TWO, ClientConfig(), random.Random(seed))
         peer = addresses.next()
-        addresses.welcomed(peer, 10.0, 1, b"cluster", 1, 1, "a:1", {})
+        addresses.welcomed(peer, 10.0, PROTOCOL_VERSION, b"cluster", 1, 1, "a:1", {})
         addresses.told_leader(peer, 10.0, 2, "b:1")
         delays.append(addresses.leader_at(peer) - 10.0)
     assert max(delays) <= 1.0
@@ -135,7 +135,7 @@ def in_a_crowd(seed: int) -> tuple[Addresses, Peer]:
     """A client of a cluster with 4096 sessions, at a server that leads."""
     addresses = Addresses(TWO, ClientConfig(), random.Random(seed))
     peer = addresses.next()
-    addresses.welcomed(peer, 10.0, 1, b"cluster", 1, 1, "a:1", {"sessions": 4096})
+    addresses.welcomed(peer, 10.0, PROTOCOL_VERSION, b"cluster", 1, 1, "a:1", {"sessions": 4096})
     addresses.ready(peer, 10.0)
     return addresses, peer
 
@@ -529,7 +529,7 @@ def test_a_cluster_that_was_begun_anew_while_the_old_one_serves_takes_no_client(
     before = client.core.connector.addresses.cluster_id
     assert client.trial == "c:1"
     told = {"succeeds": [before]}
-    client.trial_receives(FrameType.WELCOME, 1, b"the next cluster", 9, 9, "", told)
+    client.trial_receives(FrameType.WELCOME, PROTOCOL_VERSION, b"the next cluster", 9, 9, "", told)
     assert client.state_names[-1] == "connected"
     assert client.core.connector.addresses.cluster_id == before
 
@@ -545,7 +545,7 @@ def test_a_client_remembers_a_bounded_number_of_addresses() -> None:
     addresses = Addresses(["a:1"], ClientConfig(), random.Random(1))
     for at in range(50):
         told = {"members": [f"{at}-{n}:1" for n in range(20)] + ["x" * 10_000]}
-        addresses.welcomed(addresses.next(), 1.0, 1, b"cluster", 1, 1, "", told)
+        addresses.welcomed(addresses.next(), 1.0, PROTOCOL_VERSION, b"cluster", 1, 1, "", told)
     tried = [addresses.next().address for _ in range(500)]
     assert len({*tried[200:]}) == 33
     assert "49-19:1" in tried
@@ -655,12 +655,14 @@ def test_once_a_cluster_has_moved_the_addresses_that_were_given_are_tried_in_tur
     """They are dead: each of them would cost a timeout in every round."""
     addresses = Addresses(["a:1", "b:1", "c:1"], ClientConfig(), random.Random(1))
     peer = addresses.next()
-    addresses.welcomed(peer, 1.0, 1, b"cluster", 1, 1, "", {"members": ["x:1", "y:1"]})
+    addresses.welcomed(
+        peer, 1.0, PROTOCOL_VERSION, b"cluster", 1, 1, "", {"members": ["x:1", "y:1"]}
+    )
     for at in "abc":
         addresses.note(Peer(0, f"{at}:1"), "refused")
     told = {"members": ["y:1"]}
     moved = Peer(9, "x:1")
-    addresses.welcomed(moved, 2.0, 1, b"cluster", 4, 4, "", told)
+    addresses.welcomed(moved, 2.0, PROTOCOL_VERSION, b"cluster", 4, 4, "", told)
     addresses.ready(moved, 2.0)
     addresses.unsettled(moved, 5.0, 0.0)
     tried = [addresses.next().address for _ in range(40)]

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.client_frames import RESUMED, FrameType
+from folkmoot.core.client_frames import PROTOCOL_VERSION, RESUMED, FrameType
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import ConnectionLost, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.queries import AdminRequest
@@ -329,7 +329,7 @@ def test_another_protocol_version_is_refused_with_both_named() -> None:
     client = Driver()
     client.connected()
     client.receive(FrameType.WELCOME, 9, CLUSTER, 1, 1, "a:1", {})
-    assert client.disconnects == ["a:1 speaks protocol version 9, this client 1"]
+    assert client.disconnects == ["a:1 speaks protocol version 9, this client 2"]
 
 
 def test_a_refusal_is_remembered_as_the_cause() -> None:
@@ -425,7 +425,7 @@ def test_no_bytes_of_a_server_that_is_tried_disturb_the_session(
     client.turn()
     assert (client.core.bound, client.state_names) == (True, ["connected"])
     if client.trial:
-        welcome = (1, CLUSTER, 2, 2, "lead:1", limits)
+        welcome = (PROTOCOL_VERSION, CLUSTER, 2, 2, "lead:1", limits)
         client.trial_receives(FrameType.WELCOME, *welcome)
     client.lose()
     client.turn()
@@ -453,7 +453,7 @@ def test_the_session_is_asked_for_with_the_first_packet() -> None:
     """A server that has thousands to greet comes to each of them once, not twice."""
     client = lost_and_connected({})
     assert [kind for kind, _ in client.sent] == [FrameType.HELLO, FrameType.RESUME_SESSION]
-    client.receive(FrameType.WELCOME, 1, CLUSTER, 2, 2, "", {})
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 2, 2, "", {})
     client.session()
     assert client.core.bound
     assert len(client.frames(FrameType.RESUME_SESSION)) == 1
@@ -463,7 +463,7 @@ def test_resuming_is_a_sign_of_life_once_that_is_acknowledged_and_not_before() -
     client = lost_and_connected(CROWD)
     asked_at, before = client.now, client.core.local_deadline
     client.wait(0.2)
-    client.receive(FrameType.WELCOME, 1, CLUSTER, 2, 2, "", CROWD)
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 2, 2, "", CROWD)
     client.session()
     assert client.frames(FrameType.KEEP_ALIVE) == []
     client.receive(FrameType.KEPT, 1, 20)  # of the connection before
@@ -478,11 +478,11 @@ def test_resuming_is_a_sign_of_life_once_that_is_acknowledged_and_not_before() -
 
 def test_another_sign_follows_where_that_of_resuming_was_lost_or_is_none() -> None:
     client = lost_and_connected(CROWD)
-    client.receive(FrameType.WELCOME, 1, CLUSTER, 2, 2, "", CROWD)
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 2, 2, "", CROWD)
     client.session()
     client.wait(0.31)
     assert len(client.frames(FrameType.KEEP_ALIVE)) == 1
     client = lost_and_connected({})
-    client.receive(FrameType.WELCOME, 1, CLUSTER, 2, 2, "", {})
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 2, 2, "", {})
     client.session()
     assert len(client.frames(FrameType.KEEP_ALIVE)) == 1, "a server of an earlier release"

@@ -25,7 +25,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
 from folkmoot.core.session.events import Event
@@ -78,7 +78,7 @@ class DumbServer:
     def take(self, kind: FrameType, fields: Any) -> None:
         match kind:
             case FrameType.HELLO:
-                self.say(FrameType.WELCOME, 1, CLUSTER, 1, 1, "a:1", {})
+                self.say(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "a:1", {})
             case FrameType.OPEN_SESSION:
                 self._open(*fields)
             case FrameType.RESUME_SESSION:

@@ -53,11 +53,11 @@ NO_ENTRIES = {
         "_MANY",
         "_ROUGH_MAX",
     ),
-    *("_SHORT_BYTES_MAX", "_SMALL"),
+    *("_SHORT_BYTES_MAX", "_SMALL", "PROTOCOL_VERSION"),
     *("CANDIDATES_LISTED_MAX", "LISTED_BYTES_MAX", "LISTED_MAX", "LIST_MAX", "PAGE_KEYS_MAX"),
     *("PAGE_MESSAGES_MAX", "WAITERS_LISTED_MAX", "WATCHERS_LISTED_MAX"),
 }
-"""Numbers on which only speed depends, or answers to reads."""
+"""Numbers on which only speed depends, or answers to reads, or who may connect."""
 
 
 def applying() -> dict[str, ast.Module]:

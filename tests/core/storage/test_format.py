@@ -169,8 +169,7 @@ def test_a_manifest_of_an_earlier_version_is_replaced() -> None:
     files = MemoryFiles(golden("log") | {"MANIFEST": old})
     log = Log(files)
     assert log.store.last_index == 8
-    log.store.roll()
-    assert files.contents()["MANIFEST"][8] == 3
+    assert files.contents()["MANIFEST"][8] == 3, "at once: 0.1.0 would misread what is written now"
     assert Log(MemoryFiles(files.contents())).all() == log.all()
 
 
