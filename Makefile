@@ -23,7 +23,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
-.PHONY: bugs inputs mutants load evidence
+.PHONY: bugs inputs mutants load evidence dist-check
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
@@ -95,6 +95,9 @@ docs: $(SITE) ## build the documentation as a website, in site/
 
 notes: $(STAMP) ## show what the next release will say (see changes/README.md)
 	@$(BIN)/towncrier build --draft --version next
+
+dist-check: $(STAMP) ## build wheel and sdist, and try each on each Python; PYTHONS="path ..." adds some
+	$(BIN)/python -m tests.dist
 
 setup: $(STAMP) ## make or refresh the virtual environment
 

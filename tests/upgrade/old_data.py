@@ -2,9 +2,9 @@
 
     PYTHONPATH=CHECKOUT_OF_THE_RELEASE python tests/upgrade/old_data.py tests/upgrade/VERSION.tar.xz
 
-The archive has the data directories of an embedded node, of one server and of three, as a kill leaves
-them: sessions are open, and the servers have a log behind their snapshot. It has their backups too,
-and what that release read. This file runs on the old release, so it imports nothing of the tests.
+The archive has the data directories of an embedded node, of one server and of three, as a kill
+leaves them: sessions are open, and the servers have a log behind their snapshot. It has their
+backups too, and what that release read. This runs on the old release: it imports no other test.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import anyio.lowlevel
 
 import folkmoot
 
+HERE = Path(__file__).absolute().parent
 PROGRAM = (sys.executable, "-m", "folkmoot")
 PARTS = ("snapshot", "log")
 """Each resource is there twice: written before the backup, which compacts, and after it."""
@@ -173,6 +174,7 @@ async def _fill(
 
 def configure(directory: Path, ports: list[int]) -> None:
     """Write node-N.toml for each member; each has two of the ports."""
+    directory.mkdir(exist_ok=True)
     tables = "".join(
         f'[[members]]\nnode_id = {n + 1}\npeer_address = "127.0.0.1:{ports[2 * n]}"\n'
         f'client_address = "127.0.0.1:{ports[2 * n + 1]}"\n'
@@ -188,9 +190,8 @@ def configure(directory: Path, ports: list[int]) -> None:
 async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
     ports = [*range(27400, 27400 + 2 * count)]
     url = "folkmoot://" + ",".join(f"127.0.0.1:{port}" for port in ports[1::2])
-    work.mkdir()
     configure(work, ports)
-    path = os.pathsep.join([os.environ["PYTHONPATH"], os.path.dirname(os.path.abspath(__file__))])
+    path = os.pathsep.join([os.environ["PYTHONPATH"], str(HERE)])
     servers = [
         subprocess.Popen(  # noqa: ASYNC220 - returns at once
             [*PROGRAM, "server", f"--config=node-{n + 1}.toml", "--machine=old_data:Tally"],

@@ -1,0 +1,194 @@
+"""`python -m tests.dist`: build wheel and sdist, and use each as a newcomer would.
+
+Each is installed into an empty environment of each Python, and run outside the source tree. The
+Pythons are those of the classifiers, as `python3.X` on PATH, and those that the variable PYTHONS
+names. It needs a package index, for the dependencies. What was built stays in dist/.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import tomllib
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+
+from folkmoot.cli.processes import free_ports
+from folkmoot.core.version import __version__
+
+ROOT = Path(__file__).parent.parent
+DIST = ROOT / "dist"
+ENVIRONMENT = {
+    name: value
+    for name, value in os.environ.items()
+    if not name.startswith(("PYTHON", "FOLKMOOT_", "PYTEST_"))
+}
+"""Nothing may lead to the source tree, or to somebody's cluster."""
+DURABLE = """
+import folkmoot.sync
+with folkmoot.sync.open("./data") as cluster:
+    print(cluster.counter("starts").add())
+"""
+PLUGIN = """
+import pytest
+@pytest.mark.anyio
+async def test_it(folkmoot_cluster):
+    assert await folkmoot_cluster.counter("c").add() == 1
+"""
+
+
+class Failed(Exception):
+    """A step did not do what a user expects."""
+
+
+def run(*command: str | Path, cwd: Path) -> str:
+    done = subprocess.run(
+        command, cwd=cwd, env=ENVIRONMENT, capture_output=True, text=True, timeout=600
+    )
+    if done.returncode:
+        raise Failed(f"{' '.join(map(str, command))}\n{done.stdout}{done.stderr}")
+    return done.stdout.strip()
+
+
+def expect(found: object, wanted: object) -> None:
+    if found != wanted:
+        raise Failed(f"{found!r}, not {wanted!r}")
+
+
+class Installation:
+    """An empty environment in `place`, and the steps that a user takes in it."""
+
+    def __init__(self, python: str, package: Path, place: Path) -> None:
+        self._base, self._package, self._place = python, package, place
+        self._python, self._program = place / "env/bin/python", place / "env/bin/folkmoot"
+
+    def _run(self, *command: str | Path) -> str:
+        return run(*command, cwd=self._place)
+
+    def _pip(self, wanted: str | Path) -> None:
+        self._run(sys.executable, "-m", "pip", "--python", self._python, "install", wanted)
+
+    def install(self) -> None:
+        self._run(self._base, "-m", "venv", "--without-pip", "env")
+        self._pip(self._package)
+
+    def files(self) -> None:
+        """All of the package is there, also what is no Python: page.html, py.typed."""
+        [installed] = self._place.glob("env/lib/*/site-packages/folkmoot")
+        wanted = run("git", "ls-files", cwd=ROOT / "folkmoot").splitlines()
+        expect([name for name in wanted if not (installed / name).is_file()], [])
+
+    def readme(self) -> None:
+        text = (ROOT / "README.md").read_text(encoding="utf-8")
+        program = re.findall(r"```python\n(.*?)```", text, re.S)[0]
+        printed = re.findall(r"# prints: (.*)", text)[0]
+        expect(self._run(self._python, "-W", "error", "-c", program), printed)
+
+    def durable(self) -> None:
+        expect([self._run(self._python, "-W", "error", "-c", DURABLE) for _ in "12"], ["1", "2"])
+
+    def server(self) -> None:
+        expect(self._run(self._program, "--version").split()[-1], __version__)
+        peer, client, admin = (f"127.0.0.1:{port}" for port in free_ports(3))
+        command = [str(self._program), "server", "--data-dir=node", "--log-level=error"]
+        command += ["--node-id=1", f"--member=1={peer},{client}", f"--set=admin.listen={admin}"]
+        with subprocess.Popen(command, cwd=self._place, env=ENVIRONMENT) as server:
+            try:
+                where = f"--url=folkmoot://{client}", "--timeout=60"
+                self._run(self._program, "set", "flags", "beta", "on", *where)
+                expect(self._run(self._program, "get", "flags", "beta", *where), "on")
+                direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+                with direct.open(f"http://{admin}/", timeout=30) as page:
+                    expect(page.headers.get_content_type(), "text/html")
+            finally:
+                server.terminate()
+        expect(server.returncode, 0)
+
+    def plugin(self) -> None:
+        """Last, so that the other steps have nothing but the declared dependencies."""
+        self._pip("pytest")
+        (self._place / "test_it.py").write_text(PLUGIN)
+        self._run(self._python, "-m", "pytest", "-k", "not trio")
+
+
+STEPS: dict[str, Callable[[Installation], None]] = {
+    "installs": Installation.install,
+    "all files": Installation.files,
+    "README's example": Installation.readme,
+    "durable node, twice": Installation.durable,
+    "server, command line, page": Installation.server,
+    "pytest plugin": Installation.plugin,
+}
+
+
+def supported() -> list[str]:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    return re.findall(r"Python :: (3\.\d+)", "\n".join(project["classifiers"]))
+
+
+def pythons() -> dict[str, str]:
+    """Return an interpreter for each version that is found, such as 3.12.1."""
+    found = {}
+    named = os.environ.get("PYTHONS", "").split()
+    for name in [*(f"python{version}" for version in supported()), *named]:
+        try:
+            asked = "import platform, sys; print(platform.python_version(), sys.executable)"
+            version, path = run(name, "-c", asked, cwd=ROOT).split(maxsplit=1)
+        except (Failed, OSError):  # also a shim of pyenv with nothing behind it
+            if name in named:
+                sys.exit(f"PYTHONS names {name}, which does not run")
+        else:
+            found[version] = path
+    return found
+
+
+def build() -> list[Path]:
+    """The wheel is made of the sdist, so that it lacks what that one lacks."""
+    shutil.rmtree(DIST, ignore_errors=True)
+    with tempfile.TemporaryDirectory() as tools:
+        run(sys.executable, "-m", "venv", "--without-pip", tools, cwd=ROOT)
+        python = f"{tools}/bin/python"
+        run(sys.executable, "-m", "pip", "--python", python, "install", "build", "pip", cwd=ROOT)
+        run(python, "-m", "build", "--outdir", DIST, ROOT, cwd=Path(tools))
+    return [*DIST.glob("*.whl"), *DIST.glob("*.tar.gz")]
+
+
+def check(python: str, package: Path) -> list[str]:
+    """Return what each step has come to."""
+    results = []
+    with tempfile.TemporaryDirectory() as place:
+        installation = Installation(python, package, Path(place))
+        for name, step in STEPS.items():
+            try:
+                step(installation)
+            except (Failed, OSError, subprocess.TimeoutExpired) as error:
+                print(f"{python}, {package.name}, {name}: {error}", file=sys.stderr)
+                results.append("FAILED")
+                break
+            results.append("ok")
+    return results + [""] * (len(STEPS) - len(results))
+
+
+def main() -> int:
+    found, packages = pythons(), build()
+    print(f"| Python | package | {' | '.join(STEPS)} |\n{'|---' * (len(STEPS) + 2)}|")
+    has_failed = not found
+    for version, python in sorted(found.items()):
+        for package in packages:
+            results = check(python, package)
+            has_failed |= "FAILED" in results
+            kind = "wheel" if package.suffix == ".whl" else "sdist"
+            print(f"| {version} | {kind} | {' | '.join(results)} |", flush=True)
+    for version in supported():
+        if not any(one.startswith(f"{version}.") for one in found):
+            print(f"| {version} | NOT FOUND: name it in PYTHONS {'| ' * len(STEPS)}|")
+    return has_failed
+
+
+if __name__ == "__main__":
+    sys.exit(main())
