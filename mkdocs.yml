@@ -112,11 +112,13 @@ nav:
       - capacity.md
       - Threat model: threat-model.md
       - members.md
+      - upgrading.md
   - Moving here:
       - moving/kazoo.md
       - moving/redis.md
       - moving/etcd.md
       - moving/celery-beat.md
+      - comparison.md
   - Examples: examples/index.md
   - Reference:
       - reference/cluster.md

@@ -93,7 +93,7 @@ class Installation:
         expect([self._run(self._python, "-W", "error", "-c", DURABLE) for _ in "12"], ["1", "2"])
 
     def server(self) -> None:
-        expect(self._run(self._program, "--version").split()[-1], __version__)
+        expect(self._run(self._program, "--version").split()[1], __version__)
         peer, client, admin = (f"127.0.0.1:{port}" for port in free_ports(3))
         command = [str(self._program), "server", "--data-dir=node", "--log-level=error"]
         command += ["--node-id=1", f"--member=1={peer},{client}", f"--set=admin.listen={admin}"]

@@ -15,7 +15,7 @@ There is a level for the program itself, under the name "", and one for each typ
 is its `type_version`. Level 1 is the first of each, and is not written down.
 
     program level   what it brought
-    1               everything up to the first release; until that is out, it stays 1
+    1               everything up to 0.2.0 (entries of 0.1.0: `EntryContext.is_first_release`)
 """
 
 from __future__ import annotations
