@@ -104,9 +104,9 @@ async def test_servers_keep_their_data_and_sessions(
 
 @pytest.mark.parametrize("source", ["backup", "directory"])
 async def test_a_cluster_is_restored(tmp_path: Path, expected: Any, source: str) -> None:
-    backup, parts = tmp_path / "three" / "backup.fm", PARTS[:1]
+    backup, parts = tmp_path / "three" / "backup.fm", [*PARTS[:1]]
     if source == "directory":
-        backup, parts = tmp_path / "saved.fm", PARTS
+        backup, parts = tmp_path / "saved.fm", [*PARTS]
         directory = tmp_path / "three" / "node-1"
         run("snapshot", "save", str(backup), f"--data={directory}", f"--machine={MACHINE}")
     servers = lay_out(tmp_path, 1)
