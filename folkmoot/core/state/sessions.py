@@ -239,7 +239,7 @@ class Session:
 
         `shared`: see `PendingEvents.restore`.
         """
-        if type(data[-4]) is not list:  # a record of 0.1.0 ends with `opened`
+        if len(data) > 4 and type(data[-4]) is not list:  # a record of 0.1.0 ends with `opened`
             data = [*data, [], [], None, []]
         *fields, results, events, opened, choices, blocked, heir, taken = data
         session = cls(*fields)
