@@ -89,6 +89,7 @@ CHECKS: dict[type, Callable[[Any], None]] = {}
 _RAFT = "tests/sim/checks/consensus.py"
 _WATCHES = "tests/primitives/test_watch.py"
 HELD_BY = {
+    "Congestion": "tests/core/session/test_congestion.py",
     "AesCipher": "tests/sim/checks/encryption.py",
     "_Reader": "tests/core/storage/test_encryption.py",
     "Credentials": "tests/e2e/test_handshakes.py",
