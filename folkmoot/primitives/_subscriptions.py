@@ -402,8 +402,8 @@ class SubscribedMachine(Machine):
     def cut_subscriptions(self, context: Context, session: int) -> bool:
         """Forget what the session subscribed to; what else it has here stays."""
         owners = self._subscriptions.drop(session)
+        context.worked(len(owners))
         if self.retention is Retention.ENTRIES:
-            context.worked(len(owners))
             context.supersede_all(owners)
         return bool(owners)
 

@@ -292,6 +292,12 @@ def test_a_wsgi_application_that_yields_knows_its_request() -> None:
     assert list(http.wsgi(app)({"HTTP_FOLKMOOT_REVISION": "7"}, None)) == [b"7", b"7"]
 
 
+def test_numbers_of_thousands_of_digits_are_headers_that_cannot_be_read() -> None:
+    found = http._read("1:" + "9" * 5000, "9" * 5000)
+    assert found.grant is not None
+    assert (found.grant.fence, found.revision) == ((0, 0), 0)
+
+
 def test_other_headers_may_hold_anything() -> None:
     async def app(scope: Any, receive: Any, send: Any) -> None:
         assert http.received() == http.Received()

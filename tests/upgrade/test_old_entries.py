@@ -42,6 +42,19 @@ def test_a_session_that_ends_with_many_locks(log: Log, era: str) -> None:
     assert (not log.mux.sessions.leaving) is ("0.1.0" in era)
 
 
+def test_a_session_that_ends_with_many_watched_counters(log: Log, era: str) -> None:
+    """Reproduces lost writes: a counter was collected a batch early, and made anew with another
+    id than the one that later entries name. The figures are those of 0.1.0.
+    """
+    client = log.client()
+    for at in range(0, 5000, 1000):
+        client.low_water = client.sequence
+        names = [named(str(number), "counter") for number in range(at, at + 1000)]
+        client.send(*([name, "subscribe", ["prefix", ""]] for name in names))
+    client.close()
+    assert len(log.mux.directory.resources) == (454 if "0.1.0" in era else 4727)
+
+
 def test_a_lock_whose_tokens_ran_ahead_is_collected(log: Log, era: str) -> None:
     """Later entries name the one that is made in its place by another id."""
     client = log.client()

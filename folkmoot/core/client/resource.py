@@ -176,7 +176,7 @@ class Call(Awaited, Command, Generic[R]):
 
     def run_out(self) -> None:
         """The caller's time has run out."""
-        client, where = self.resource.client, f"{self.target!r}"
+        client, where = self.resource.client, self.describe()
         if client.core.pipeline.withdraw(self):
             text = f"not sent within the timeout: {where}; {client.describe_connection()}"
             self.waiter.set_exception(OperationTimeout(text))
@@ -209,7 +209,7 @@ class _Shedding:
         call, pipeline = self._call, self._call.resource.client.core.pipeline
         if pipeline.is_overloaded and pipeline.withdraw(call):
             text = (
-                f"{call.target!r}: not sent within {OVERLOAD_SHARE:.0%} of its timeout, as this "
+                f"{call.describe()}: not sent within {OVERLOAD_SHARE:.0%} of its timeout, as this "
                 f"client asks for more than the cluster does and {len(pipeline.outbox)} commands "
                 "wait: do less at once, or try again later"
             )

@@ -115,8 +115,10 @@ class OutstandingCommands:
     """What does not take turns: openings, findings, reports, closings without commands before them,
     and the last commands of clients that have left. By whatever tells them apart.
     """
-    waiting: dict[int, None] = attrs.field(factory=dict)
-    """Sessions with commands to route, and not held; longest waiting first."""
+    waiting: dict[int, int] = attrs.field(factory=dict)
+    """Sessions with commands to route, and not held, with the round in which they began to wait;
+    longest waiting first.
+    """
     _is_crowded: bool = False
     """The last `take` could not take everything."""
     _round: int = 0
@@ -192,7 +194,7 @@ class OutstandingCommands:
         """The session has acknowledged its answers: route what is outstanding."""
         del self.held[session_id]
         if self.sessions[session_id].groups:
-            self.waiting[session_id] = None
+            self.waiting[session_id] = self._round
 
     def is_full(self, session_id: int, size_bytes: int) -> bool:
         """Whether so many more bytes of a session's commands are too many.
@@ -235,8 +237,8 @@ class OutstandingCommands:
         self.size_bytes += len(group.payload)
         if self.size_bytes > DECODED_BYTES_MAX:
             group.decoded = None
-        if session_id not in self.held:
-            self.waiting[session_id] = None
+        if session_id not in self.held and session_id not in self.waiting:
+            self.waiting[session_id] = self._round
 
     def answered(self, session_id: int, last_sequence: int, now: float) -> None:
         """Commands up to `last_sequence` were applied here."""
@@ -332,23 +334,26 @@ class OutstandingCommands:
     def _take_turns(self, taken: list[Group], now: float) -> None:
         """Take commands: in the order of the rounds, and within one in that of arrival."""
         turns = [
-            (self._round_of(self.sessions[session_id]), number, session_id)
+            (self._end_of_turn(session_id) // ROUND_BYTES, number, session_id)
             for number, session_id in enumerate(self.waiting)
         ]
         heapify(turns)
         end_bytes = min(self.under_way_bytes + ROUTE_BYTES, self._under_way_bytes_max)
         while turns and self.under_way_bytes < end_bytes:
-            self._round, number, session_id = turns[0]
+            its_round, number, session_id = turns[0]
+            self._round = max(self._round, its_round)
             session = self.sessions[session_id]
             group = session.groups[session.routed][1]
-            session.turn_bytes = self._end_of_turn(session, group)
+            session.turn_bytes = self._end_of_turn(session_id)
             if not session.routed:
                 session.since = now
             session.routed += 1
             self.under_way_bytes += len(group.payload)
             taken.append(group)
             if session.routed < len(session.groups):
-                heapreplace(turns, (self._round_of(session), number, session_id))
+                heapreplace(
+                    turns, (self._end_of_turn(session_id) // ROUND_BYTES, number, session_id)
+                )
                 continue
             heappop(turns)
             del self.waiting[session_id]
@@ -362,12 +367,15 @@ class OutstandingCommands:
             if session_id in self.closes:
                 self.first[session_id] = self.closes[session_id]
 
-    def _round_of(self, session: SessionCommands) -> int:
-        """The round in which a session's next group leaves."""
-        return self._end_of_turn(session, session.groups[session.routed][1]) // ROUND_BYTES
+    def _end_of_turn(self, session_id: int) -> int:
+        """Where a waiting session's next group ends in the rounds.
 
-    def _end_of_turn(self, session: SessionCommands, group: Group) -> int:
-        return max(session.turn_bytes, self._round * ROUND_BYTES) + len(group.payload)
+        Counted from the round in which it began to wait: counted from the present one, a large
+        group would stay ahead for as long as there are small ones.
+        """
+        session = self.sessions[session_id]
+        begin_bytes = max(session.turn_bytes, self.waiting[session_id] * ROUND_BYTES)
+        return begin_bytes + len(session.groups[session.routed][1].payload)
 
     def take_keep_alives(self) -> list[list[int]]:
         """The keep-alives of this turn, at most one a session."""
@@ -390,7 +398,7 @@ class OutstandingCommands:
                 oldest = min(oldest, session.since)
             elif session.routed:
                 self._take_back(session)
-                self.waiting[session_id] = None
+                self.waiting.setdefault(session_id, self._round)
         self.check_at = oldest + self.retry_s
         self.first.update(self.opens)
         closes = self.closes.items()

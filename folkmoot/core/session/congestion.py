@@ -8,11 +8,17 @@ they can still be withdrawn. And it notices when that queue does not stop growin
 
 from __future__ import annotations
 
-ROUND_TRIP_S = 0.5
-"""How long what is in flight should take to be answered."""
+ROUND_TRIP_S = 0.1
+"""How long what is in flight should take to be answered: well below the usual timeouts."""
+DISTANCES = 3
+"""Or so many times as long as the fastest answer took, where that is longer."""
 WINDOW_BYTES = 32 << 10
-"""The first window, and the least where answers come in time. It shrinks only in proportion where
-they do not: they may be slow for a disk or a distance, and then sending less does not help."""
+"""The first window, and the least ..."""
+SLOW_S = 0.5
+"""... until answers take longer than this, too. Then it shrinks only in proportion: they may be
+slow for a disk, and then sending less does not help."""
+COMMAND_BYTES = 128
+"""What a command counts for in the window beside its size: tiny ones take time, too."""
 GROWTH = 4
 """The window is at most so many times what was in flight: a client that was quiet knows nothing of
 what the cluster can take, and a thousand may begin at once."""
@@ -24,10 +30,20 @@ EXCESS = 1.1
 answered. Neither one burst nor a fixed number of tasks that wait for their answers does that."""
 
 
-def window_after(flight_bytes: int, round_trip_s: float) -> int:
+def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> float:
     """Return the bytes that may be in flight, now that so many were answered in that time."""
-    factor = GROWTH if GROWTH * round_trip_s <= ROUND_TRIP_S else ROUND_TRIP_S / round_trip_s
-    return int(max(flight_bytes * factor, WINDOW_BYTES * min(factor, 1)))
+    wanted_s = max(DISTANCES * fastest_s, ROUND_TRIP_S)
+    factor = GROWTH if GROWTH * round_trip_s <= wanted_s else wanted_s / round_trip_s
+    slow_s = max(wanted_s, SLOW_S)
+    return max(flight_bytes * factor, WINDOW_BYTES * slow_s / max(round_trip_s, slow_s))
+
+
+def fastest_at_first(greeting_s: float) -> float:
+    """Return what counts as the fastest answer on a connection that gave the session in that time.
+
+    That stood in no queue of commands, so it tells the distance also where there is one already.
+    """
+    return max(greeting_s, SLOW_S / DISTANCES)
 
 
 class Congestion:

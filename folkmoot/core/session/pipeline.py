@@ -34,7 +34,13 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
-from folkmoot.core.session.congestion import WINDOW_BYTES, Congestion, window_after
+from folkmoot.core.session.congestion import (
+    COMMAND_BYTES,
+    WINDOW_BYTES,
+    Congestion,
+    fastest_at_first,
+    window_after,
+)
 from folkmoot.core.session.resources import Target
 
 _body = attrgetter("body")
@@ -143,6 +149,13 @@ class Command(SentOperation):
         """What it counts for in a frame."""
         return len(self.body) + self.surplus
 
+    def describe(self) -> str:
+        """Say what it is for, in an error."""
+        if not self.together or self is not self.together[0]:
+            return repr(self.target)
+        targets = dict.fromkeys(one.target for one in self.together if one.target.name)
+        return f"the transaction on {', '.join(map(repr, islice(targets, 5))) or 'a grant'}"
+
     @property
     def is_behind(self) -> bool:
         """Whether it may not be the first of a frame."""
@@ -176,9 +189,11 @@ class Pipeline:
         """Whether this client has ever sent commands together."""
         self._repeated = 0
         self._frames: deque[tuple[int, float, int]] = deque()
-        """Those without an answer: first sequence, when it was first sent, `flight_bytes` then."""
-        self.pace_bytes = WINDOW_BYTES
-        """How much the cluster can be expected to answer soon."""
+        """Those without an answer: first sequence, when it was first sent, the load then."""
+        self.pace_bytes: float = WINDOW_BYTES
+        """The LOAD that the cluster can be expected to answer soon: bytes in flight, and
+        COMMAND_BYTES for each command."""
+        self._fastest_s = 0.0
         self._congestion: Congestion | None = None
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
@@ -248,7 +263,8 @@ class Pipeline:
                 self.flight_bytes += len(command.body)
             self.in_flight.extend(taken)
             self.sent_sequence = self.last_sequence
-            self._frames.append((first, now, self.flight_bytes))
+            load_bytes = self.flight_bytes + COMMAND_BYTES * len(self.in_flight)
+            self._frames.append((first, now, load_bytes))
             bodies = list(map(_body, taken))
             frames.append(commands_frame(session_id, first, self.low_water, event_index, bodies))
         if not self.outbox:
@@ -258,7 +274,8 @@ class Pipeline:
     def _gather(self) -> list[Command]:
         """Take from the outbox what goes into one frame, each with its head before its body."""
         room = self.window - (self.last_sequence - self.low_water)
-        bytes_left = min(self.window_bytes, self.pace_bytes) - self.flight_bytes
+        bytes_left = self.window_bytes - self.flight_bytes
+        pace_left = self.pace_bytes - self.flight_bytes - COMMAND_BYTES * len(self.in_flight)
         taken: list[Command] = []
         size_bytes = 0
         most = max(min(room, self.frame_operations), 0)
@@ -268,13 +285,14 @@ class Pipeline:
             size_bytes += len(command.body) + len(head) + command.surplus
             if size_bytes > self.frame_bytes and taken:
                 break
-            if size_bytes > bytes_left and (taken or self.in_flight):
+            pace_left -= COMMAND_BYTES
+            if (size_bytes > bytes_left or size_bytes > pace_left) and (taken or self.in_flight):
                 break
             command.by_name, command.head_bytes = not target.known, len(head)
             command.body = head + command.body
             taken.append(command)
         if self._any_together:
-            self._keep_together(taken, most, bytes_left)
+            self._keep_together(taken, most, min(bytes_left, pace_left))
         if len(taken) == len(self.outbox):
             self.outbox = {}
         else:
@@ -282,7 +300,7 @@ class Pipeline:
                 del self.outbox[command.number]
         return taken
 
-    def _keep_together(self, taken: list[Command], most: int, bytes_left: int) -> None:
+    def _keep_together(self, taken: list[Command], most: int, bytes_left: float) -> None:
         """Leave out the last commands where others have to be with them; or take those along, if
         they begin the frame, however large it gets.
         """
@@ -307,6 +325,10 @@ class Pipeline:
         """Another connection carries the session: what has no answer must be sent again."""
         self._repeated = self.last_sequence
         self.sent_sequence = self.low_water
+
+    def bound(self, greeting_s: float) -> None:
+        """A connection carries the session, so long after it was asked to."""
+        self._fastest_s = fastest_at_first(greeting_s)
 
     def left(self) -> None:
         """The connection is gone: what waits from now on waits for another, not for its turn."""
@@ -396,8 +418,9 @@ class Pipeline:
         """
         sent_at = None
         while self._frames and self._frames[0][0] <= self.low_water:
-            _, sent_at, flight_bytes = self._frames.popleft()
-            self.pace_bytes = window_after(flight_bytes, now - sent_at)
+            _, sent_at, load_bytes = self._frames.popleft()
+            self._fastest_s = min(self._fastest_s, now - sent_at)
+            self.pace_bytes = window_after(load_bytes, now - sent_at, self._fastest_s)
         if not self.outbox:
             self._congestion = None
         elif self._congestion is None:

@@ -29,6 +29,7 @@ is then DOOMED: it is closed before a new one is used, so that nothing is half o
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
@@ -107,6 +108,8 @@ class SessionClient:
         """Tells the cluster how the last session was lost, once there is another."""
         self._asked_on = 0
         """The connection on which the session was asked for, to resume it."""
+        self._asked_at = 0.0
+        """When it was last asked for, to open or to resume it."""
         self._handlers: dict[int, Callable[[float, list[object]], None]] = {
             FrameType.RESULTS: self._on_results,
             FrameType.EVENTS: self._on_events,
@@ -318,6 +321,7 @@ class SessionClient:
         if session.id == 0:
             if session.asked_at is None:
                 session.asked_at = now
+            self._asked_at = now
             timeout_ms = max(1, round(self.config.session_timeout_s * 1000))
             self._sender.ask(now, FrameType.OPEN_SESSION, session.secret, timeout_ms, self.name)
             return
@@ -330,6 +334,7 @@ class SessionClient:
         # One that is doomed is resumed to be closed: its missed events are not wanted.
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
         event_index, first = (_NOTHING, _NOTHING) if session.doomed else missed
+        self._asked_at = now
         self.signs.asks_to_resume(now)
         self._sender.ask(
             now, FrameType.RESUME_SESSION, session.id, session.secret, event_index, first
@@ -388,6 +393,7 @@ class SessionClient:
             )
         self.bound = True
         self.connector.ready(now)
+        self.pipeline.bound(now - self._asked_at)
         self.traffic.saw(index)
         if session.id == 0:
             session.id = session_id
@@ -421,7 +427,7 @@ class SessionClient:
         self.begin(now)
 
     def _close_session(self, now: float) -> None:
-        self.pipeline.pace_bytes = self.pipeline.window_bytes  # what is not sent now never is
+        self.pipeline.pace_bytes = math.inf  # what is not sent now never is
         self._sender.send_waiting(self.session.id, now)
         self._sender.ask(now, FrameType.CLOSE_SESSION, self.session.id)
 

@@ -234,8 +234,9 @@ class Traffic:
         sent_commands, unsent_commands = self.pipeline.end()
         for command in sent_commands:
             text = (
-                f"{command.target!r}: command {command.sequence} of session {command.session_id} "
-                f"was sent and has no answer; it may have been applied ({cause})"
+                f"{command.describe()}: command {command.sequence} of session "
+                f"{command.session_id} was sent and has no answer; it may have been applied "
+                f"({cause})"
             )
             finish(command, OutcomeUnknown(text), effects)
         for command in unsent_commands:

@@ -147,6 +147,7 @@ def test_a_full_frame_and_its_header_are_within_the_limit() -> None:
         frame_bytes_max=4096 + 30, value_bytes_max=10, key_bytes_max=10, name_bytes_max=10
     )
     target = client.opened()
+    client.core.pipeline.pace_bytes = client.core.pipeline.window_bytes
     for _ in range(500):
         client.issue(target, "add", 12345)
     client.core.tick(client.now)

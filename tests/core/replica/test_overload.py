@@ -7,7 +7,14 @@ from collections.abc import Iterator
 
 import pytest
 
-from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, BATCH_S, UNDER_WAY_BATCHES
+from folkmoot.core.batch import Group, Kind
+from folkmoot.core.replica.outstanding_commands import (
+    BATCH_BYTES_MIN,
+    BATCH_S,
+    ROUND_BYTES,
+    UNDER_WAY_BATCHES,
+    OutstandingCommands,
+)
 from folkmoot.core.state.machine import Context, Registry, command
 from tests.core.members import Members
 from tests.core.replica.test_client_output import Slow
@@ -65,6 +72,24 @@ def test_one_small_command_that_takes_long_slows_no_others_down(world: Members) 
     client.send(client.commands([TAKE[0], "take", [b""]]))
     world.until(lambda: client.answered == 1)
     assert world[1].replica.outstanding.batch_bytes == math.inf
+
+
+@pytest.mark.parametrize("large_bytes", [1000, ROUND_BYTES + 1, 100_000, 500_000])
+def test_a_frame_of_any_size_gets_its_turn_beside_a_stream_of_small_ones(large_bytes: int) -> None:
+    """Reproduces a write of 100 KB, and the release behind it, that starved under load."""
+    outstanding = OutstandingCommands(64 << 20, 2 << 20, retry_s=1e9)
+    outstanding.pace(40_000, BATCH_S)
+    outstanding.attach(1, 1)
+    outstanding.attach(2, 1)
+    for _ in range(300):
+        outstanding.add_commands(1, Group(Kind.COMMANDS, 1, bytes(1000)), 0.0)
+    outstanding.take("leader", 0.0)
+    outstanding.add_commands(2, Group(Kind.COMMANDS, 1, bytes(large_bytes)), 0.0)
+    for sequence in range(1, (large_bytes + 2 * ROUND_BYTES) // 1000):
+        outstanding.answered(1, sequence, 0.0)
+        outstanding.add_commands(1, Group(Kind.COMMANDS, 1, bytes(1000)), 0.0)
+        outstanding.take("leader", 0.0)
+    assert 2 not in outstanding.waiting
 
 
 def test_batches_shrink_at_once_and_grow_step_by_step() -> None:

@@ -13,7 +13,15 @@ from anyio.abc import TaskGroup
 from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError
-from folkmoot.core.session.congestion import GROWTH, ROUND_TRIP_S, WINDOW_BYTES, window_after
+from folkmoot.core.session.congestion import (
+    COMMAND_BYTES,
+    GROWTH,
+    ROUND_TRIP_S,
+    SLOW_S,
+    WINDOW_BYTES,
+    window_after,
+)
+from folkmoot.core.session.pipeline import Command
 from tests.core.client.test_timeouts import in_virtual_time, world
 from tests.core.client_driver import Driver
 
@@ -21,27 +29,29 @@ KIB = 1 << 10
 
 
 @pytest.mark.parametrize(
-    ("flight_bytes", "round_trip_s", "window_bytes"),
+    ("flight_bytes", "round_trip_s", "fastest_s", "window_bytes"),
     [
-        (100, 0.0, WINDOW_BYTES),
-        (100 * KIB, 0.001, GROWTH * 100 * KIB),
-        (100 * KIB, ROUND_TRIP_S / 2, 200 * KIB),
-        (100 * KIB, ROUND_TRIP_S * 2, 50 * KIB),
-        (100, ROUND_TRIP_S * 2, WINDOW_BYTES // 2),  # a slow disk: writes still share its syncs
+        (100, 0.0, 0.0, WINDOW_BYTES),
+        (100 * KIB, 0.001, 0.001, GROWTH * 100 * KIB),
+        (100 * KIB, ROUND_TRIP_S / 2, 0.001, 200 * KIB),
+        (100 * KIB, ROUND_TRIP_S * 2, 0.001, 50 * KIB),
+        (100 * KIB, 0.125, 0.125, 300 * KIB),  # another continent
+        (100, SLOW_S * 2, SLOW_S * 2, WINDOW_BYTES),
+        (100, SLOW_S * 2, 0.001, WINDOW_BYTES // 2),  # a slow disk: writes still share its syncs
     ],
 )
 def test_the_window_is_what_is_answered_soon(
-    flight_bytes: int, round_trip_s: float, window_bytes: int
+    flight_bytes: int, round_trip_s: float, fastest_s: float, window_bytes: int
 ) -> None:
-    assert window_after(flight_bytes, round_trip_s) == window_bytes
+    assert window_after(flight_bytes, round_trip_s, fastest_s) == pytest.approx(window_bytes)
 
 
 def with_backlog(count: int) -> Driver:
-    """A client that has just issued so many commands of a little under a KiB."""
+    """A client that has just issued so many commands that each count for nearly a KiB."""
     client = Driver().ready()
     target = client.opened()
     for _ in range(count):
-        client.issue(target, "add", b"x" * 1010)
+        client.issue(target, "add", b"x" * (1010 - COMMAND_BYTES))
     client.turn()
     return client
 
@@ -58,7 +68,45 @@ def test_a_client_begins_with_little_and_follows_the_pace_of_the_answers() -> No
     client = with_backlog(1000)
     assert len(client.core.pipeline.in_flight) == 32
     assert answer_all(client, 0.01) == 128
-    assert answer_all(client, 2 * ROUND_TRIP_S) == 64
+    assert answer_all(client, 1.99 * ROUND_TRIP_S) == 64
+
+
+@pytest.mark.parametrize(("greeting_s", "is_far"), [(0.6, True), (0.001, False)])
+def test_a_distance_is_told_from_a_queue_that_is_there_already(
+    greeting_s: float, *, is_far: bool
+) -> None:
+    """Reproduces 4 MB that took 30 s over an idle link with a round trip of 0.6 s."""
+    client = Driver()
+    client.accept()
+    client.now += greeting_s
+    client.session(timeout_ms=60_000)
+    for _ in range(1000):
+        client.issue(client.core.targets.directory, "add", b"x" * (1010 - COMMAND_BYTES))
+    client.turn()
+    assert answer_all(client, 0.6) == (96 if is_far else 26)
+
+
+def test_a_transaction_larger_than_the_window_leaves_whole_and_says_what_it_is() -> None:
+    client = Driver().ready()
+    a, b = client.opened("a", 5), client.opened("b", 6)
+    marker = Command(client.core.targets.directory, "together", (3,))
+    client.core.issue_together(
+        [marker, *(Command(one, "set", (b"x" * 20_000,)) for one in (a, b, a))]
+    )
+    client.turn()
+    assert [len(frame[4]) for frame in client.frames(FrameType.COMMANDS)] == [4]
+    client.core.abandon("the test is over", client.now)
+    assert str(marker.error).startswith("the transaction on <counter 'a' 5>, <counter 'b' 6>: ")
+
+
+def test_tiny_commands_fill_the_window_too() -> None:
+    """Reproduces a machine of 2 ms a command, of which no answer came within half a second."""
+    client = Driver().ready()
+    target = client.opened()
+    for _ in range(1000):
+        client.issue(target)
+    client.turn()
+    assert 200 < len(client.core.pipeline.in_flight) < WINDOW_BYTES // COMMAND_BYTES
 
 
 def test_what_was_issued_before_closing_is_sent_whatever_the_pace() -> None:
