@@ -334,13 +334,13 @@ class OutstandingCommands:
     def _take_turns(self, taken: list[Group], now: float) -> None:
         """Take commands: in the order of the rounds, and within one in that of arrival."""
         turns = [
-            (self._end_of_turn(session_id) // ROUND_BYTES, number, session_id)
+            (self._turn_of(session_id), number, session_id)
             for number, session_id in enumerate(self.waiting)
         ]
         heapify(turns)
         end_bytes = min(self.under_way_bytes + ROUTE_BYTES, self._under_way_bytes_max)
         while turns and self.under_way_bytes < end_bytes:
-            its_round, number, session_id = turns[0]
+            (its_round, _), number, session_id = turns[0]
             self._round = max(self._round, its_round)
             session = self.sessions[session_id]
             group = session.groups[session.routed][1]
@@ -351,9 +351,7 @@ class OutstandingCommands:
             self.under_way_bytes += len(group.payload)
             taken.append(group)
             if session.routed < len(session.groups):
-                heapreplace(
-                    turns, (self._end_of_turn(session_id) // ROUND_BYTES, number, session_id)
-                )
+                heapreplace(turns, (self._turn_of(session_id), number, session_id))
                 continue
             heappop(turns)
             del self.waiting[session_id]
@@ -366,6 +364,12 @@ class OutstandingCommands:
             del self.waiting[session_id]
             if session_id in self.closes:
                 self.first[session_id] = self.closes[session_id]
+
+    def _turn_of(self, session_id: int) -> tuple[int, bool]:
+        """The round in which a session's next group leaves; a large one at the end of it."""
+        session = self.sessions[session_id]
+        is_large = len(session.groups[session.routed][1].payload) > ROUND_BYTES
+        return self._end_of_turn(session_id) // ROUND_BYTES, is_large
 
     def _end_of_turn(self, session_id: int) -> int:
         """Where a waiting session's next group ends in the rounds.
