@@ -13,10 +13,11 @@ import gc
 import math
 import traceback
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator
-from itertools import pairwise
+from collections.abc import Callable, Iterable
+from itertools import compress, islice, pairwise
 from typing import Any, TypeVar
 
+from folkmoot.core.batch import Batch
 from folkmoot.core.raft import Raft, Role
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
@@ -29,6 +30,7 @@ from folkmoot.core.raft.state import State
 from folkmoot.core.replica.client_output import ClientOutput
 from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.replica import Replica
@@ -54,10 +56,12 @@ from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.core.state.quotas import Quotas
 from folkmoot.core.state.resource import UNTRACKED, Resource
 from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.session_limit import _ALL, Places
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segment import Segment
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
@@ -188,7 +192,8 @@ def holds(kind: type[T]) -> Callable[[Callable[[T], None]], Callable[[T], None]]
 def check(root: object) -> int:
     """Check everything that hangs on an object; return how many checks that were."""
     count = 0
-    for thing in _reachable(root):
+    found = _reachable(root)
+    for thing in compress(found, map(_HELD.__getitem__, map(type, found))):
         for kind in _HELD[type(thing)]:
             count += 1
             try:
@@ -200,17 +205,18 @@ def check(root: object) -> int:
     return count
 
 
-def _reachable(root: object) -> Iterator[object]:
+def _reachable(root: object) -> list[object]:
     """Walk over the objects of this package, and containers of them.
 
     The garbage collector knows what hangs on each, and tells it for a whole level in one call.
     """
-    level, seen = [root], {id(root)}
+    level, seen = [root], {id(root): root}
     while level:
-        yield from level
-        found = {id(one): one for one in gc.get_referents(*level) if _IS_WALKED[type(one)]}
-        level = [one for key, one in found.items() if key not in seen]
-        seen.update(found)
+        below, known = gc.get_referents(*level), len(seen)
+        walked = list(compress(below, map(_IS_WALKED.__getitem__, map(type, below))))
+        seen.update(zip(map(id, walked), walked, strict=True))
+        level = list(islice(seen.values(), known, None))
+    return list(seen.values())
 
 
 class _ByType(dict[type, T]):
@@ -224,8 +230,14 @@ class _ByType(dict[type, T]):
         return found
 
 
+LEAVES = (Batch, MemberTypes, MemoryFiles, ResourceTypes)
+"""Much hangs on these, and nothing that has invariants here."""
+
+
 def _is_walked(kind: type) -> bool:
     """Whether something that could change may hang on objects of a type."""
+    if issubclass(kind, LEAVES):
+        return False
     if issubclass(kind, str | bytes | int | float | type) or kind.__module__ == signature.__name__:
         return False
     is_container = issubclass(kind, dict | list | tuple | set | frozenset | deque)

@@ -5,11 +5,14 @@ from __future__ import annotations
 import ast
 import re
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from folkmoot.core.sorted_keys import SortedKeys
-from tests.invariants import CHECKS, HELD_BY, check
+from tests.invariants import _IS_WALKED, CHECKS, HELD_BY, LEAVES, check
+from tests.sim.options import Options
+from tests.sim.simulation import Simulation
 
 ROOT = Path(__file__).parent.parent
 
@@ -36,6 +39,15 @@ def test_each_class_that_states_invariants_is_held_to_them() -> None:
 @pytest.mark.parametrize("name", HELD_BY)
 def test_the_tests_that_are_named_are_there(name: str) -> None:
     assert (ROOT / HELD_BY[name]).exists()
+
+
+def test_nothing_with_invariants_hangs_on_what_is_not_walked() -> None:
+    world = Simulation(Options(duration_s=2.0, compacts=True))
+    world.judge()
+    roots = [(member.replica, member.disk.store) for member in world.up]
+    count = check(roots)
+    with mock.patch.dict(_IS_WALKED, dict.fromkeys(LEAVES, True)):
+        assert check(roots) == count
 
 
 def test_a_broken_invariant_is_found_wherever_it_hangs() -> None:

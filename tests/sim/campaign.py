@@ -31,6 +31,8 @@ CPU_S_MAX = 300
 _AHEAD = 4
 """Runs handed out per process, so that none idles while a long one is waited for."""
 _SHOWN = ("elections", "crashes", "partitions", "entries committed", "snapshots installed")
+_RATED = ("elections", "crashes", "entries committed")
+"""Seeds a second would rise with shorter runs, too. These would not."""
 
 
 @attrs.define
@@ -143,6 +145,9 @@ class Tally:
             '"sometimes" counters hit': f"{len(SOMETIMES) - len(self.never)} of {len(SOMETIMES)}",
             "seeds a second": f"{self.seeds / elapsed_s:.2f} with `JOBS={jobs}`",
             "CPU time a seed": f"{self.cpu_s / max(self.seeds, 1):.2f} s",
+            "for each CPU second": ", ".join(
+                f"{self.counts[name] / (self.cpu_s or 1):,.1f} {name}" for name in _RATED
+            ),
         }
         lines = [f"| {name} | {value} |" for name, value in rows.items()]
         return "\n".join(["| simulation | |", "|---|---|", *lines])

@@ -392,12 +392,14 @@ class Member:
 
     def local_now(self) -> float:
         """The time on its own clock."""
-        self._now = max(self._now, self.clock.now())
+        now = self.clock.now()
+        if now > self._now:
+            self._now = now
         return self._now
 
     def on_peer_bytes(self, sender: NodeId, data: bytes) -> None:
         """Whole frames of another member have arrived."""
-        self.world.trace.frame("", str(int(sender)), self.name, data)
+        self.world.trace.frame("", f"{sender:d}", self.name, data)
         self._peer_inbox.append((sender, self._reader.feed(data)))
         self.wake()
 

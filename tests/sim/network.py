@@ -233,7 +233,8 @@ class Stream:
             return
         while flight and flight[0][0] <= network.scheduler.now:
             _, data, sent_at = flight.popleft()
-            network.note((self.sender, self.receiver), sent_at, data, is_lost=False)
+            if network.passages is not None:
+                network.note((self.sender, self.receiver), sent_at, data, is_lost=False)
             self.unsent_bytes -= len(data or b"")
             self._deliver(self, data)
             self.on_arrival()

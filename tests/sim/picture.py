@@ -137,7 +137,7 @@ def observe(options: Options) -> dict[str, Any]:
     world = Simulation(options, onlookers=[Onlooker])
     onlooker, failed = world.checker(Onlooker), ""
     world.scheduler.after_event = onlooker.look
-    world.trace.tail, world.network.passages = deque(), []
+    world.trace.kept, world.network.passages = deque(), []
     try:
         world.judge()
     except Failure as failure:

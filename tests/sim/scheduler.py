@@ -33,7 +33,7 @@ class Scheduler:
     def at(self, when: float, act: Callable[..., None], *args: Any) -> None:
         """Call `act(*args)` at a time, or now if that has passed."""
         self._number += 1
-        heapq.heappush(self._heap, (max(when, self.now), self._number, act, args))
+        heapq.heappush(self._heap, (when if when > self.now else self.now, self._number, act, args))
 
     def after(self, delay_s: float, act: Callable[..., None], *args: Any) -> None:
         """Call `act(*args)` after so long."""
@@ -54,7 +54,10 @@ class Scheduler:
             assert self.events <= _EVENTS_MAX + _EVENTS_PER_S_MAX * when, (
                 f"{self.events} events in {when:.1f} s: messages beget messages"
             )
-            act(*args)
+            if args:
+                act(*args)
+            else:
+                act()  # which the interpreter calls much faster
             if self.after_event is not None:
                 self.after_event()
             if done is not None and done():
@@ -72,20 +75,20 @@ class Timer:
         self._scheduler = scheduler
         self._act = act
         self._due = NEVER
-        self._pending = NEVER
-        """The earliest time at which the heap will call `_fire`."""
+        self._pending = [NEVER]
+        """The times at which the heap will call `_fire`, falling. One that was set before an
+        earlier one serves again afterwards: a loop is woken early far more often than it is due.
+        """
 
     def set(self, when: float) -> None:
         """Wake up then, and not at any time set before."""
         self._due = when
-        if when < self._pending:
-            self._pending = when
-            self._scheduler.at(when, self._fire, when)
+        if when < self._pending[-1]:
+            self._pending.append(when)
+            self._scheduler.at(when, self._fire)
 
-    def _fire(self, when: float) -> None:
-        if when != self._pending:
-            return  # an earlier one was set since, and took over
-        self._pending = NEVER
+    def _fire(self) -> None:
+        self._pending.pop()
         if self._due <= self._scheduler.now:
             self._due = NEVER
             self._act()

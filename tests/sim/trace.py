@@ -1,14 +1,14 @@
 """What happened, in order: hashed completely, the last part kept for people; and what was counted.
 
-A record is a tuple of the true time and plain values. Frames enter the hash by their checksum and
-are kept whole in the tail, so that a failure can show what they said.
+A record is a tuple of the true time and plain values. Frames are kept whole in the tail, so that a
+failure can show what they said.
 """
 
 from __future__ import annotations
 
 import hashlib
-import zlib
 from collections import deque
+from itertools import chain
 from typing import Any
 
 from folkmoot.core.client_frames import FrameType
@@ -23,12 +23,12 @@ from folkmoot.core.replica.member_frames import (
 )
 from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
 from folkmoot.core.state.policy import QUOTAS
+from folkmoot.transport.codec import pack_checked
 from folkmoot.transport.frame import FRAME_HEADER, FrameReader
 from tests.core.raft.notation import show
 from tests.sim.scheduler import Scheduler
 from tests.tables import TABLES
 
-TAIL = 400
 _CHUNK = 1024
 _OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer"}
 
@@ -157,22 +157,29 @@ class Trace:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.counts: dict[str, int] = dict.fromkeys(SOMETIMES, 0)
-        self.tail: deque[tuple[Any, ...]] = deque(maxlen=TAIL)
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
         self._chunk: list[tuple[Any, ...]] = []
+        """What is not hashed yet."""
+        self.kept: deque[list[tuple[Any, ...]]] = deque(maxlen=1)
+        """The chunks before it, as far as they are kept."""
+
+    @property
+    def tail(self) -> list[tuple[Any, ...]]:
+        """The last records."""
+        return list(chain(*self.kept, self._chunk))
 
     def add(self, *fields: Any) -> None:
         """Record plain values: numbers and strings."""
-        record = (self._scheduler.now, *fields)
-        self.tail.append(record)
-        self._hashed(record)
+        self._chunk.append((self._scheduler.now, *fields))
+        if len(self._chunk) >= _CHUNK:
+            self._flush()
 
     def frame(self, what: str, sender: str, receiver: str, data: bytes) -> None:
         """Record bytes that go from one to another."""
-        now = self._scheduler.now
-        self.tail.append((now, what, sender, receiver, data))
-        self._hashed((now, what, sender, receiver, zlib.crc32(data)))
+        self._chunk.append((self._scheduler.now, what, sender, receiver, data))
+        if len(self._chunk) >= _CHUNK:
+            self._flush()
 
     def count(self, name: str, by: int = 1) -> None:
         """Count something that happens sometimes."""
@@ -181,20 +188,16 @@ class Trace:
     def digest(self) -> str:
         """The SHA-256 of everything so far."""
         whole = self._hash.copy()
-        whole.update(repr(self._chunk).encode())
+        whole.update(pack_checked(self._chunk))
         return whole.hexdigest()
 
     def last(self, lines: int) -> str:
         """The last part, for people."""
-        return "\n".join(map(_line, list(self.tail)[-lines:]))
-
-    def _hashed(self, record: tuple[Any, ...]) -> None:
-        self._chunk.append(record)
-        if len(self._chunk) >= _CHUNK:
-            self._flush()
+        return "\n".join(map(_line, self.tail[-lines:]))
 
     def _flush(self) -> None:
-        self._hash.update(repr(self._chunk).encode())
+        self._hash.update(pack_checked(self._chunk))
+        self.kept.append(self._chunk)
         self._chunk = []
 
 

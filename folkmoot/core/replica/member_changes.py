@@ -130,13 +130,15 @@ class MemberChanges:
         """Let another member lead, if that is preferred and it is close; say whether one will."""
         replica = self._replica
         raft, rest_s = replica.raft, TRANSFER_REST * replica.config.raft.election_timeout_s
-        members, progress = raft.configuration.members, raft.status()["progress"]
+        members = raft.configuration.members
         if replica.node_id not in members:
             return False  # it has left, and hands over anyway
         own = members[replica.node_id].rank
+        if all(one.rank <= own for one in members.values()):
+            return False
         better = [
             (members[node_id].rank, known["match_index"], node_id)
-            for node_id, known in progress.items()
+            for node_id, known in raft.status()["progress"].items()
             if node_id in members and members[node_id].rank > own
             if raft.configuration.may_lead(node_id) and self._is_close(known)
         ]
@@ -222,10 +224,13 @@ class MemberChanges:
     def _see_to_newcomers(self, now: float) -> bool:
         """Give a newcomer that is close its vote, and give up one that does not come closer."""
         raft = self._replica.raft
-        present, progress = raft.configuration, raft.status()["progress"]
+        present = raft.configuration
         infos = {i: present.members[i] for i in sorted(present.learners)}
         newcomers = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
         self._patience = {i: one for i, one in self._patience.items() if i in newcomers}
+        if not newcomers:
+            return False
+        progress = raft.status()["progress"]
         close = [i for i in newcomers if self._is_close(progress.get(i, {}))]
         target = caught_up(present, close)  # all at once: so one becomes three without being two
         if close and self._have_answered(target.voters, now):

@@ -112,7 +112,7 @@ class ResourceTypes:
 
         It gets a configuration of its own: it may take out of it what it has read.
         """
-        machine = self._machines[type_name](unpack(pack(config)))
+        machine = self._machines[type_name](unpack(pack(config)) if config else {})
         machine.commands, machine.queries = self.commands[type_name], self._queries[type_name]
         return machine
 

@@ -21,6 +21,7 @@ from folkmoot.core.raft import Ready, Write
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
+from folkmoot.core.state.policy import LOCAL
 
 if TYPE_CHECKING:
     from tests.sim.application import Ask, Call
@@ -64,6 +65,13 @@ class Step:
     done: list[Done]
     events: dict[int, list[tuple[int, list[bytes]]]]
     """Session -> what was published to it: (index, events)."""
+
+    def ask(self, name: str, question: str, *, otherwise: Any) -> Any:
+        """Read a resource, if there is one of that name."""
+        resource = self.multiplexer.directory.named(name)
+        if resource is None:
+            return otherwise
+        return self.multiplexer.query(0, [resource.id, question, []], LOCAL)
 
 
 @attrs.define(eq=False, slots=False)
@@ -183,8 +191,9 @@ class Checks:
             ]
             for name in _MOMENTS
         }
+        self._turned, self._ready = self._wanted["turned"], self._wanted["ready"]
         for name in _MOMENTS:
-            if name not in ("applied",):
+            if name not in vars(Checks):
                 setattr(self, name, self._dispatcher(self._wanted[name]))
 
     @staticmethod
@@ -201,6 +210,18 @@ class Checks:
     if TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Callable[..., None]: ...
+
+    # The most frequent moments are written out: a call with `*args` costs twice as much.
+
+    def turned(self, member: Member) -> None:
+        """A server's turn is over."""
+        for tell in self._turned:
+            tell(member)
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        """Consensus wants these effects."""
+        for tell in self._ready:
+            tell(member, ready)
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:
         """A server has applied a batch."""

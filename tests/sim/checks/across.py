@@ -10,7 +10,6 @@ import attrs
 from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.policy import LOCAL
 from tests.sim.across import EITHER, SOLD
 from tests.sim.checks import Checker, Step
 
@@ -81,11 +80,8 @@ class SoldTogether(Checker):
     rule = "what a transaction changes changes as a whole, whatever kinds it is of"
 
     def step(self, step: Step) -> None:
-        def ask(name: str, kind: str, question: str) -> Any:
-            return step.multiplexer.query(0, [[name, kind, 1, {}], question, []], LOCAL)
-
-        sold = ask(SOLD, "counter", "get")
-        names = ask(f"{SOLD} names", "map", "size")
-        parcels = ask(f"{SOLD} parcels", "queue", "describe")["ready"]
+        sold = step.ask(SOLD, "get", otherwise=0)
+        names = step.ask(f"{SOLD} names", "size", otherwise=0)
+        parcels = step.ask(f"{SOLD} parcels", "describe", otherwise={"ready": 0})["ready"]
         if not sold == names == parcels:
             self.fail(f"{sold} were sold, and there are {names} names and {parcels} parcels")

@@ -35,7 +35,7 @@ class SnapshotSpeaks(Checker):
     def turned(self, member: Member) -> None:
         store = member.disk.store
         start, compacted = store.start.index, store.compaction.index
-        known, applied = member.raft.log.start_index, member.multiplexer.index
+        known, applied = member.raft.state.log.start_index, member.replica.multiplexer.index
         installing = member.replica.snapshots.install.is_writing
         if not (start <= known or installing) or not start <= compacted:
             self.fail(

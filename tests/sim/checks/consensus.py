@@ -23,7 +23,7 @@ class ElectionSafety(Checker):
     leaders: dict[int, str] = attrs.field(factory=dict)
 
     def turned(self, member: Member) -> None:
-        raft = member.raft
+        raft = member.raft.state
         if raft.role is Role.LEADER:
             leader = self.leaders.setdefault(raft.term, member.name)
             if leader != member.name:
@@ -37,7 +37,7 @@ class QuorumsIntersect(Checker):
     seen: set[object] = attrs.field(factory=set)
 
     def turned(self, member: Member) -> None:
-        configuration = member.raft.configuration
+        configuration = member.raft.state.configuration
         if configuration is not self.present.get(member.name):
             self.present[member.name] = configuration
             try:
@@ -52,9 +52,10 @@ class LeaderAppendOnly(Checker):
     led: dict[str, tuple[int, int, tuple[int, int]]] = attrs.field(factory=dict)
 
     def turned(self, member: Member) -> None:
-        raft, book = member.raft, self.world.ledger.logs[member.name]
+        raft = member.raft.state
         if raft.role is not Role.LEADER:
             return
+        book = self.world.ledger.logs[member.name]
         term, index, entry = self.led.get(member.name, (0, 0, (0, 0)))
         if term == raft.term and book.entries.get(index) != entry:
             self.fail(f"leader {member.name} of term {term} changed its log at {index}")
@@ -93,7 +94,7 @@ class StateMachineSafety(Checker):
     told: dict[tuple[str, int], int] = attrs.field(factory=dict)
 
     def turned(self, member: Member) -> None:
-        commit_index = member.raft.commit_index
+        commit_index = member.raft.state.commit_index
         key = (member.name, member.life)
         before = self.told.get(key, 0)
         if commit_index == before:
@@ -138,7 +139,7 @@ class LeaderCompleteness(Checker):
     checked: tuple[str, int] = ("", 0)
 
     def turned(self, member: Member) -> None:
-        raft = member.raft
+        raft = member.raft.state
         if raft.role is not Role.LEADER or self.checked == (member.name, raft.term):
             return
         self.checked = (member.name, raft.term)
@@ -182,7 +183,7 @@ class Monotone(Checker):
     applied_index: dict[tuple[str, int], int] = attrs.field(factory=dict)
 
     def turned(self, member: Member) -> None:
-        raft, applied = member.raft, member.multiplexer.index
+        raft, applied = member.raft.state, member.replica.multiplexer.index
         if raft.term < self.terms.get(member.name, 0):
             self.fail(f"term {raft.term} of server {member.name} after {self.terms[member.name]}")
         self.terms[member.name] = raft.term

@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from folkmoot.core.config import RaftConfig
+from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica.status import status
 from tests.sim.checks import Checker, Step
 
@@ -22,30 +24,34 @@ class EverythingBounded(Checker):
     rule = "every queue, window and table stays under its limit"
 
     def turned(self, member: Member) -> None:
-        replica, raft = member.replica, member.raft
-        limits, config = member.config.limits, member.config.raft
-        leader, options = raft._leader, self.world.options
+        # After every turn, so the comparisons stand here: a call for each is most of the cost.
+        replica, limits, options = member.replica, member.config.limits, self.world.options
         read_bytes, unsent_max = 0, options.full_bytes + 2 * options.frame_bytes + FRAME_SLACK
         for one in replica.clients.connections:
             read_bytes += one.read_bytes
-            self._at_most("reads of a client", one.read_bytes, limits.pending_read_bytes_per_client)
-            self._at_most("unsent", one.link.unsent_bytes, unsent_max)
+            if one.read_bytes > limits.pending_read_bytes_per_client:
+                self._over("reads of a client", one.read_bytes)
+            if one.link.unsent_bytes > unsent_max:
+                self._over("unsent", one.link.unsent_bytes)
         if replica.reads.size_bytes != read_bytes:
             self.fail(f"reads take {read_bytes} bytes, and {replica.reads.size_bytes} are counted")
-        self._at_most("pending", replica.outstanding.size_bytes, limits.pending_bytes_max)
-        self._at_most(
-            "forwarded", replica.router.forwarded_bytes, limits.pending_bytes_max + FRAME_SLACK
-        )
-        if leader is not None:
-            self._at_most(
-                "uncommitted",
-                leader._uncommitted_bytes,
-                config.uncommitted_bytes_max + FRAME_SLACK,
-            )
-            self._at_most("reads", leader.reads.count, config.pending_reads_max)
-            for progress in leader._replication.progress.values():
-                self._at_most("batches", progress.inflight_batches, config.window_batches)
-                self._at_most("bytes", progress.inflight_bytes, config.window_bytes + FRAME_SLACK)
+        if replica.outstanding.size_bytes > limits.pending_bytes_max:
+            self._over("pending", replica.outstanding.size_bytes)
+        if replica.router.forwarded_bytes > limits.pending_bytes_max + FRAME_SLACK:
+            self._over("forwarded", replica.router.forwarded_bytes)
+        if member.raft._leader is not None:
+            self._check_leader(member.raft._leader, member.config.raft)
+
+    def _check_leader(self, leader: LeaderState, config: RaftConfig) -> None:
+        if leader._uncommitted_bytes > config.uncommitted_bytes_max + FRAME_SLACK:
+            self._over("uncommitted", leader._uncommitted_bytes)
+        if leader.reads.count > config.pending_reads_max:
+            self._over("reads", leader.reads.count)
+        for progress in leader._replication.progress.values():
+            if progress.inflight_batches > config.window_batches:
+                self._over("batches", progress.inflight_batches)
+            if progress.inflight_bytes > config.window_bytes + FRAME_SLACK:
+                self._over("bytes", progress.inflight_bytes)
 
     def step(self, step: Step) -> None:
         limits = self.world.options.limits()
@@ -71,3 +77,6 @@ class EverythingBounded(Checker):
     def _at_most(self, what: str, value: int, limit: int) -> None:
         if value > limit:
             self.fail(f"{what}: {value}, the limit is {limit}")
+
+    def _over(self, what: str, value: int) -> None:
+        self.fail(f"{what}: {value}, which is over the limit")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.state.policy import LOCAL
 from tests.sim.checks import Checker, Step
 
 
@@ -13,9 +12,6 @@ class AllOrNone(Checker):
     rule = "what is done together is done as a whole, or not at all"
 
     def step(self, step: Step) -> None:
-        left, right = (
-            step.multiplexer.query(0, [[name, "counter", 1, {}], "get", []], LOCAL)
-            for name in ("left", "right")
-        )
+        left, right = (step.ask(name, "get", otherwise=0) for name in ("left", "right"))
         if left != right:
             self.fail(f"both are added to together, and they are {left} and {right}")
