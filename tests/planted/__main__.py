@@ -15,9 +15,11 @@ from tests.planted.named_tests import bug_of, files_by_test
 from tests.planted.registry import Hidden
 from tests.planted.sightings import Search
 from tests.sim import hunt
+from tests.sim.campaign import collect_rarely
 
 SEEDS = 3000
 GOAL = 0.8
+EARLIER_MAX = 3
 
 
 def found_by(seed: int, names: list[str]) -> list[str]:
@@ -29,14 +31,14 @@ def found_by(seed: int, names: list[str]) -> list[str]:
 
 
 def replay(name: str, search: Search) -> Search:
-    """Confirm a stored seed. A search that begins anew first tries those of `make test`."""
+    """Confirm a stored seed. Where that fails, try earlier ones and those of `make test`."""
     if search.seed and not search.is_found:
         return search
-    own = [search.seed] if search.is_found else []
+    own = [search.seed, *search.earlier] if search.is_found else search.earlier
     for seed in dict.fromkeys([*own, *hunt.stored().get(name, [])]):
         if seed < SEEDS and found_by(seed, [name]):
-            return Search(seed, is_found=True)
-    return Search()
+            return Search(seed, True, [one for one in own if one != seed][:EARLIER_MAX])
+    return Search(earlier=own[:EARLIER_MAX])
 
 
 def search_further(searches: dict[str, Search], seconds: float) -> None:
@@ -46,10 +48,13 @@ def search_further(searches: dict[str, Search], seconds: float) -> None:
         seed = min((one.seed for one in searches.values() if not one.is_found), default=SEEDS)
         if seed >= SEEDS:
             return
-        due = [name for name, one in searches.items() if one == Search(seed)]
+        due = [name for name, one in searches.items() if one.seed == seed and not one.is_found]
         found = found_by(seed, sightings.plantable_together(seed, due))
         for name in due:
-            searches[name] = Search(seed, is_found=True) if name in found else Search(seed + 1)
+            is_found = name in found
+            searches[name] = Search(
+                seed if is_found else seed + 1, is_found, searches[name].earlier
+            )
         sightings.store(searches)
 
 
@@ -81,6 +86,7 @@ def main() -> int:
     parser.add_argument("--show", metavar="TWIN", help="only replay the stored seed of this twin")
     parser.add_argument("--resume", action="store_true", help="the code is unchanged: skip replays")
     arguments = parser.parse_args()
+    collect_rarely()
     searches = sightings.load()
     if arguments.show:
         if arguments.show not in searches:

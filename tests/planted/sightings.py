@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import gc
 import json
 import signal
 from collections.abc import Iterator
@@ -29,6 +30,10 @@ class Search:
     seed: int = 0
     """The seed that shows the twin if it is found, else the next one to try."""
     is_found: bool = False
+    earlier: list[int] = attrs.Factory(list)
+    """Seeds that showed it before the product changed, the latest first. A seed keeps its options
+    and the times of its faults, so these are the likeliest to show it again.
+    """
 
 
 def load() -> dict[str, Search]:
@@ -50,6 +55,7 @@ def shown_by(seed: int, names: list[str]) -> Iterator[tuple[str, str]]:
     counts when it fails alone. Raises Failure if the run fails without any twin as well.
     """
     error = _error_with(seed, names)
+    gc.collect()
     if error is None:
         return
     _check_clean(seed)

@@ -65,7 +65,11 @@ def run_all(runs: Iterable[Options], jobs: int, bug: str = "") -> Iterator[Resul
 def _prepare_process() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent ends the campaign
     signal.signal(signal.SIGVTALRM, _give_up)
-    # Most of what a run makes lives until its end: garbage is collected between runs.
+    collect_rarely()
+
+
+def collect_rarely() -> None:
+    """Most of what a run makes lives until its end: call `gc.collect` between runs."""
     gc.freeze()
     gc.set_threshold(500_000)
 

@@ -19,8 +19,9 @@ import attrs
 
 from tests.planted import planted
 from tests.sim import scripts
+from tests.sim.checks.catalogue import CAUSES
 from tests.sim.options import Options
-from tests.sim.simulation import Failure, Script, simulate
+from tests.sim.simulation import Failure, Script, Simulation
 
 STORED = Path(__file__).with_name("seeds.json")
 KEPT = 3
@@ -183,9 +184,10 @@ def is_caught(bug: str, seed: int) -> bool:
     by_seed = BY_SEED | BY_CHANGES_OF_MEMBERS | BY_MIX_UPS
     said = by_seed[bug] if bug in by_seed else BY_SCRIPT[bug][2]
     options, script = run_of(bug, seed)
+    causes = [one for one in CAUSES if one.__name__ == said]
     try:
         with planted(bug):
-            simulate(options, script, tail=1)
+            Simulation(options, script, causes=causes).judge(tail=1)
     except Failure as failure:
         return said in str(failure)
     return False

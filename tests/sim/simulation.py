@@ -28,7 +28,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.storage.nonces import watched_nonces
 from tests.sim.checks import Checker, Checks, Violation
-from tests.sim.checks.catalogue import CHECKERS
+from tests.sim.checks.catalogue import CAUSES, CHECKERS
 from tests.sim.checks.consensus import StateMachineSafety
 from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.sessions import ExactlyOnce
@@ -97,6 +97,7 @@ class Simulation:
         options: Options,
         script: Script | None = None,
         onlookers: Sequence[type[Checker]] = (),
+        causes: Sequence[type[Checker]] = CAUSES,
     ) -> None:
         self.options = options
         self.registry = OLD_RELEASE if options.upgrade_rate else REGISTRY
@@ -107,7 +108,7 @@ class Simulation:
         self.scheduler = Scheduler()
         self.trace = Trace(self.scheduler)
         self.network = Network(options, self.scheduler, self.trace, self.random("network"))
-        self.checks = Checks(self, [*onlookers, *CHECKERS])
+        self.checks = Checks(self, [*onlookers, *CHECKERS, *causes])
         self.ledger = self.checker(Ledger)
         self.safety = self.checker(StateMachineSafety)
         self.exactly_once = self.checker(ExactlyOnce)

@@ -6,10 +6,11 @@ from collections.abc import Generator
 from typing import TYPE_CHECKING
 
 from folkmoot.core.batch import Batch
-from folkmoot.core.raft import Configuration, Raft, Ready
+from folkmoot.core.raft import Configuration, Message, Raft, Ready
 from folkmoot.core.snapshot_data import SnapshotSource
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.core.state.snapshot_freeze import Freeze
+from folkmoot.core.types import NodeId
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -20,10 +21,20 @@ class WatchedRaft(Raft):
 
     member: Member
 
+    def step(self, sender: NodeId, message: Message, now: float) -> None:
+        """Handle a message."""
+        super().step(sender, message, now)
+        self.member.checks.heard(self.member, message, now)
+
+    def read_index(self, token: int, now: float) -> None:
+        """Ask up to where this server must have applied to serve a linearizable read."""
+        super().read_index(token, now)
+        self.member.checks.confirming(self.member, token)
+
     def ready(self) -> Ready:
         """Take all effects since the last call."""
         ready = super().ready()
-        if ready:
+        if ready.is_news:
             self.member.checks.ready(self.member, ready)
         return ready
 

@@ -17,7 +17,7 @@ import attrs
 
 from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.client_frames import decode_operations
-from folkmoot.core.raft import Ready, Write
+from folkmoot.core.raft import Message, Ready, Write
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
@@ -95,6 +95,12 @@ class Checker:
 
     def died(self, member: Member) -> None:
         """A server has crashed or stopped."""
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        """Consensus has handled a message, at this time of the server's clock."""
+
+    def confirming(self, member: Member, token: int) -> None:
+        """Consensus has been asked for a read index."""
 
     def ready(self, member: Member, ready: Ready) -> None:
         """Consensus wants these effects; none of them has happened."""
@@ -191,7 +197,6 @@ class Checks:
             ]
             for name in _MOMENTS
         }
-        self._turned, self._ready = self._wanted["turned"], self._wanted["ready"]
         for name in _MOMENTS:
             if name not in vars(Checks):
                 setattr(self, name, self._dispatcher(self._wanted[name]))
@@ -215,12 +220,17 @@ class Checks:
 
     def turned(self, member: Member) -> None:
         """A server's turn is over."""
-        for tell in self._turned:
+        for tell in self._wanted["turned"]:
             tell(member)
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        """Consensus has handled a message."""
+        for tell in self._wanted["heard"]:
+            tell(member, message, now)
 
     def ready(self, member: Member, ready: Ready) -> None:
         """Consensus wants these effects."""
-        for tell in self._ready:
+        for tell in self._wanted["ready"]:
             tell(member, ready)
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:

@@ -12,14 +12,18 @@ from tests.sim.checks.consensus import (
     LeaderCompleteness,
     LogMatching,
     Monotone,
+    OneChangeAtATime,
     QuorumsIntersect,
     StateMachineSafety,
+    TransfersEnd,
 )
 from tests.sim.checks.durability import (
     AcknowledgedIsDurable,
     AppliedIsDurable,
+    BelievedIsDurable,
     CommittedIsDurable,
     PersistBeforeSpeaking,
+    TornTailsAreGone,
 )
 from tests.sim.checks.encryption import RotationEnds
 from tests.sim.checks.events import EventsOnceInOrder
@@ -29,6 +33,7 @@ from tests.sim.checks.limits import EverythingBounded
 from tests.sim.checks.members import OnlyMembersSpeak
 from tests.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
 from tests.sim.checks.policy import KeptWhileCountedOn, QuotasHold, RulesDecide
+from tests.sim.checks.promises import LeasesArePromised, ReadsAreConfirmed, VotesAreEarned
 from tests.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
 from tests.sim.checks.releases import OneVersionAtATime
 from tests.sim.checks.replicas import OneDigest, SameAnswers
@@ -36,6 +41,7 @@ from tests.sim.checks.serving import ServedSoon
 from tests.sim.checks.sessions import (
     CountedOnce,
     ExactlyOnce,
+    ExpiredByAnEntry,
     NeverMalformed,
     OwnersExpireFirst,
     RefusedMeansNever,
@@ -89,3 +95,17 @@ CHECKERS: list[type[Checker]] = [
     QuotasHold,
     OneVersionAtATime,
 ]
+
+CAUSES: list[type[Checker]] = [
+    VotesAreEarned,
+    LeasesArePromised,
+    ReadsAreConfirmed,
+    OneChangeAtATime,
+    TransfersEnd,
+    BelievedIsDurable,
+    TornTailsAreGone,
+    ExpiredByAnEntry,
+]
+"""These fail where a rule is broken, before harm has come of it. A run can leave them out, to show
+that the others see the harm.
+"""

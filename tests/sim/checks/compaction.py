@@ -60,7 +60,9 @@ class OnlyWhatIsListed(Checker):
         store, files = member.disk.store, member.disk.files
         snapshot = store.snapshot
         listed = {snapshot_file.file_name(one.kind, one.file_id) for one in snapshot.entries}
-        used = listed | set(snapshot._pins) | set(snapshot._begun)
+        used = listed | set(snapshot._pins)
+        if member.disk.housekeeping.compaction is not None:
+            used |= set(snapshot._begun)
         self._compare(member, files.list(snapshot_file.SUBDIR), snapshot_file.SUBDIR, listed, used)
         live = {one.name for one in store._log.segments}
         self._compare(member, files.list(segment.SUBDIR), segment.SUBDIR, live, live)

@@ -47,6 +47,36 @@ class QuorumsIntersect(Checker):
 
 
 @attrs.define(eq=False, slots=False)
+class OneChangeAtATime(Checker):
+    rule = "§4.1, D1, D2: members change when the last change and the own term have committed"
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        raft = member.raft.state
+        index = raft.configuration.index
+        if raft.role is not Role.LEADER or index <= raft.commit_index:
+            return
+        if raft.log.term_at(index) == raft.term:  # else an earlier leader has made it
+            before = member.raft.configuration_at(index - 1).index
+            if before > raft.commit_index or raft.log.term_at(raft.commit_index) != raft.term:
+                self.fail(
+                    f"leader {member.name} of term {raft.term} changes the members at {index}, "
+                    f"after {before}; committed is {raft.commit_index}"
+                )
+
+
+@attrs.define(eq=False, slots=False)
+class TransfersEnd(Checker):
+    rule = "§3.10, A14: a transfer of leadership is given up after an election timeout"
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        leader, raft = member.raft._leader, member.raft.state
+        if leader is not None and leader._transfer.target is not None:
+            took_s = raft.now - raft.transferred_at
+            if took_s > raft.config.election_timeout_s + raft.config.heartbeat_s:
+                self.fail(f"leader {member.name} has been handing over for {took_s:.3f} s")
+
+
+@attrs.define(eq=False, slots=False)
 class LeaderAppendOnly(Checker):
     rule = "§3.5: a leader never overwrites or deletes entries of its log"
     led: dict[str, tuple[int, int, tuple[int, int]]] = attrs.field(factory=dict)

@@ -70,6 +70,36 @@ class AcknowledgedIsDurable(Checker):
 
 
 @attrs.define(eq=False, slots=False)
+class BelievedIsDurable(Checker):
+    rule = "B7: the log that consensus takes for durable is the one on the disk"
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        index = member.raft.state.effects.durable_index
+        if index <= ready.commit_index:
+            return  # that is the same before and after an install
+        ledger = self.world.ledger
+        disk, entry = ledger.disks[member.name], ledger.logs[member.name].entries.get(index)
+        if index > disk.durable_index or entry is None or entry != disk.book.entries.get(index):
+            self.fail(
+                f"server {member.name} takes {entry} at {index} for durable; the disk has "
+                f"{disk.book.entries.get(index)} there, and is synced up to {disk.durable_index}"
+            )
+
+
+@attrs.define(eq=False, slots=False)
+class TornTailsAreGone(Checker):
+    rule = "F4: nothing is left of a torn tail, so no later record can join up with it"
+
+    def booted(self, member: Member, batches: list[Batch]) -> None:
+        store = member.disk.store
+        if store.recovered.torn_tail is not None:
+            last = store._log.segments[-1]
+            left = store._log._files.read(last.name)[last.end :].rstrip(b"\0")
+            if left:
+                self.fail(f"server {member.name} has {len(left)} bytes behind its last record")
+
+
+@attrs.define(eq=False, slots=False)
 class CommittedIsDurable(Checker):
     rule = "§3.6, §4.3, B8: what is committed is durable on the disks of a majority of the voters"
 

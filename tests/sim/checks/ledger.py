@@ -88,7 +88,7 @@ class Ledger(Checker):
 
     rule = (
         "what was synced is still there after a crash; what is there was written; only what is "
-        "committed replaces a log"
+        "committed, and not there yet, replaces a log"
     )
 
     logs: dict[str, Book] = attrs.field(factory=dict)
@@ -133,6 +133,8 @@ class Ledger(Checker):
                 f"server {member.name} installs a snapshot up to {index} of term {term}; "
                 f"committed there is {entry}"
             )
+        if self.logs[member.name].entries.get(index) == entry:  # figure 5.3
+            self.fail(f"server {member.name} gives up a log that has {index} for a snapshot of it")
         self.installs[member.name] = index
         self.logs[member.name].restart(index, entry)
 

@@ -188,6 +188,20 @@ class SilentWhenExpired(Checker):
 
 
 @attrs.define(eq=False, slots=False)
+class ExpiredByAnEntry(Checker):
+    rule = "G4, G7: silence ends a session only by an entry that says so, or that needs its place"
+
+    def step(self, step: Step) -> None:
+        for one in step.applied.audited:
+            if one.event == "session ended" and one.details["why"] == "expired":
+                kinds = [group.kind for group in step.batch.groups for _ in range(group.count)]
+                kind = Kind(kinds[one.index - step.batch.first_index])
+                if kind not in (Kind.EXPIRE_SESSION, Kind.OPEN_SESSION):
+                    session = one.details["session"]
+                    self.fail(f"session {session} expires at {one.index}, which is {kind.name}")
+
+
+@attrs.define(eq=False, slots=False)
 class OwnersExpireFirst(Checker):
     rule = "G5, I3: when the cluster ends a session by expiry, its client has given it up before"
 

@@ -1,0 +1,158 @@
+"""What votes, leases and reads rest on: who has heard which leader, and when.
+
+Where one of these rules is broken, a stale read or a lost entry takes a rare schedule on top.
+Checked here, it shows in the first run that breaks the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from typing import TYPE_CHECKING
+
+import attrs
+
+from folkmoot.core.batch import Batch
+from folkmoot.core.raft import Append, Configuration, Message, Ready, Role, TimeoutNow, VoteRequest
+from folkmoot.core.raft.trace import VoteAnswered
+from folkmoot.core.types import NodeId
+from tests.sim.checks import Checker
+
+if TYPE_CHECKING:
+    from tests.sim.application import Ask
+    from tests.sim.client import SimClient
+    from tests.sim.member import Member
+
+ROUNDING_S = 1e-6
+
+
+@attrs.define(eq=False, slots=False)
+class VotesAreEarned(Checker):
+    rule = (
+        "§3.6.1, §4.2.3, C7: no vote for a log that is behind, nor, but in a transfer, within an "
+        "election timeout of hearing a leader, restart or not"
+    )
+    led: dict[Member, tuple[int, float]] = attrs.field(factory=dict)
+    """The term of the last append that each has taken, and when, by its own clock."""
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        state = member.raft.state
+        if type(message) is Append and message.term == state.term:
+            self.led[member] = message.term, now
+        elif type(message) is VoteRequest:
+            answer = state.effects.trace[-1]
+            assert isinstance(answer, VoteAnswered), f"{message} is answered by {answer}"
+            if answer.granted:
+                self._check(member, message, now)
+
+    def booted(self, member: Member, batches: list[Batch]) -> None:
+        # Nobody counts on it if it never answered, as the term was not durable, or if it is alone.
+        term, _ = self.led.get(member, (0, 0.0))
+        if member.raft.term < term or member.raft.configuration.is_alone(member.node_id):
+            self.led.pop(member, None)
+
+    def _check(self, member: Member, request: VoteRequest, now: float) -> None:
+        log = member.raft.log
+        if (request.last_term, request.last_index) < (log.last_term, log.last_index):
+            own = f"{log.last_index} of term {log.last_term}"
+            self.fail(f"server {member.name} grants {request}; its log ends with {own}")
+        if member in self.led and not request.transfer:
+            silent_s = now - self.led[member][1]
+            if silent_s < member.config.raft.election_timeout_s - ROUNDING_S:
+                self.fail(f"server {member.name} grants {request} {silent_s:.3f} s after an append")
+
+
+@attrs.define(eq=False, slots=False)
+class LeasesArePromised(Checker):
+    rule = (
+        "§6.4.1, A14, C4, C5: a lease ends before a majority may vote again, however clocks drift "
+        "within their bounds from now on; and for good once a successor is told to campaign"
+    )
+    heard_at: dict[tuple[int, Member], float] = attrs.field(factory=dict)
+    """When each has last taken an append of a term, by its own clock."""
+    handed_over: set[int] = attrs.field(factory=set)
+    """The terms in which TimeoutNow has left."""
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        if type(message) is Append and message.term == member.raft.state.term:
+            self.heard_at[message.term, member] = now
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        for _, message in ready.messages:
+            if type(message) is TimeoutNow:
+                self.handed_over.add(message.term)
+                self._check(member)
+
+    def asked(self, client: SimClient, ask: Ask) -> None:
+        for member in self.world.up:
+            self._check(member)
+
+    def _check(self, member: Member) -> None:
+        leader, config = member.raft._leader, member.config.raft
+        if leader is None or not self.world.options.uses_leases:
+            return
+        term, left_s = member.raft.term, leader.lease_until() - member.clock.now()
+        if left_s <= 0:
+            return
+        if term in self.handed_over:
+            self.fail(f"leader {member.name} has a lease in term {term}, which it has handed over")
+        needed_s = left_s * (1 + config.clock_drift) / (1 - config.clock_drift) - ROUNDING_S
+        bound = {
+            other.node_id
+            for (of, other), at in self.heard_at.items()
+            if of == term and at + config.election_timeout_s - other.clock.now() >= needed_s
+        }
+        if not _decide(bound | {member.node_id}, member.raft.configuration):
+            self.fail(
+                f"leader {member.name} has a lease for {left_s:.3f} s more; "
+                f"only {sorted(bound)} are sure not to vote for so long"
+            )
+
+
+@attrs.frozen
+class _Asked:
+    event: int
+    """The scheduler's count."""
+    committed: int
+    configuration: Configuration
+
+
+@attrs.define(eq=False, slots=False)
+class ReadsAreConfirmed(Checker):
+    rule = (
+        "§6.4: a read index is at least what was committed anywhere when it was asked for, and a "
+        "majority has heard the leader since"
+    )
+    waiting: dict[tuple[Member, int], _Asked] = attrs.field(factory=dict)
+    heard_in: dict[tuple[int, NodeId], int] = attrs.field(factory=dict)
+    """The event in which each has last taken an append of a term."""
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        if type(message) is Append and message.term == member.raft.state.term:
+            self.heard_in[message.term, member.node_id] = self.world.scheduler.events
+
+    def confirming(self, member: Member, token: int) -> None:
+        world, configuration = self.world, member.raft.configuration
+        asked = _Asked(world.scheduler.events, world.safety.index, configuration)
+        self.waiting[member, token] = asked
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        for read in ready.reads:
+            asked, raft = self.waiting.pop((member, read.token)), member.raft
+            if read.index < asked.committed:
+                self.fail(
+                    f"server {member.name} may read at {read.index}; {asked.committed} was "
+                    "committed before it asked"
+                )
+            # Which majority it takes is known here only on the leader, and between two changes.
+            if raft.role is Role.LEADER and raft.configuration is asked.configuration:
+                self._check_round(member, asked)
+
+    def _check_round(self, member: Member, asked: _Asked) -> None:
+        term, members = member.raft.term, asked.configuration.members
+        reached = {one for one in members if self.heard_in.get((term, one), 0) > asked.event}
+        if not _decide(reached | {member.node_id}, asked.configuration):
+            self.fail(f"leader {member.name} confirms a read; {sorted(reached)} heard it since")
+
+
+def _decide(servers: Set[NodeId], configuration: Configuration) -> bool:
+    return all(2 * len(voters & servers) > len(voters) for voters in configuration.quorums)
