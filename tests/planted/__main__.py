@@ -10,6 +10,8 @@ import argparse
 import sys
 import time
 
+import attrs
+
 from tests.planted import TWINS, page, sightings
 from tests.planted.named_tests import bug_of, files_by_test
 from tests.planted.registry import Hidden
@@ -22,12 +24,17 @@ GOAL = 0.8
 EARLIER_MAX = 3
 
 
-def found_by(seed: int, names: list[str]) -> list[str]:
-    found = []
-    for name, symptom in sightings.shown_by(seed, names):
-        print(f"{name}, seed {seed}: {symptom[:120]}", file=sys.stderr, flush=True)
-        found.append(name)
-    return found
+def noticed_in(seed: int, names: list[str]) -> dict[str, str]:
+    """Twin -> its symptom; empty where it only changes the run."""
+    noticed = dict(sightings.noticed_in(seed, names))
+    for name, symptom in noticed.items():
+        if symptom:
+            print(f"{name}, seed {seed}: {symptom[:120]}", file=sys.stderr, flush=True)
+    return noticed
+
+
+def shows(seed: int, name: str) -> bool:
+    return bool(noticed_in(seed, [name]).get(name))
 
 
 def replay(name: str, search: Search) -> Search:
@@ -36,9 +43,10 @@ def replay(name: str, search: Search) -> Search:
         return search
     own = [search.seed, *search.earlier] if search.is_found else search.earlier
     for seed in dict.fromkeys([*own, *hunt.stored().get(name, [])]):
-        if seed < SEEDS and found_by(seed, [name]):
-            return Search(seed, True, [one for one in own if one != seed][:EARLIER_MAX])
-    return Search(earlier=own[:EARLIER_MAX])
+        if seed < SEEDS and shows(seed, name):
+            earlier = [one for one in own if one != seed][:EARLIER_MAX]
+            return attrs.evolve(search, seed=seed, is_found=True, earlier=earlier)
+    return attrs.evolve(search, seed=0, is_found=False, earlier=own[:EARLIER_MAX])
 
 
 def search_further(searches: dict[str, Search], seconds: float) -> None:
@@ -48,13 +56,16 @@ def search_further(searches: dict[str, Search], seconds: float) -> None:
         seed = min((one.seed for one in searches.values() if not one.is_found), default=SEEDS)
         if seed >= SEEDS:
             return
-        due = [name for name, one in searches.items() if one.seed == seed and not one.is_found]
-        found = found_by(seed, sightings.plantable_together(seed, due))
-        for name in due:
-            is_found = name in found
-            searches[name] = Search(
-                seed if is_found else seed + 1, is_found, searches[name].earlier
-            )
+        due = {name: one for name, one in searches.items() if one.seed == seed and not one.is_found}
+        noticed: dict[str, str] = {}
+        for group in sightings.groups(seed, due):
+            noticed |= noticed_in(seed, group)
+        for name, one in due.items():
+            if noticed.get(name):
+                searches[name] = attrs.evolve(one, is_found=True)
+            else:
+                changed = one.changed + (name in noticed)
+                searches[name] = attrs.evolve(one, seed=seed + 1, changed=changed)
         sightings.store(searches)
 
 
@@ -91,7 +102,7 @@ def main() -> int:
     if arguments.show:
         if arguments.show not in searches:
             parser.error(f"{arguments.show} is not in {sightings.STORED.name}: choose a twin there")
-        return 0 if found_by(searches[arguments.show].seed, [arguments.show]) else 1
+        return 0 if shows(searches[arguments.show].seed, arguments.show) else 1
     if not arguments.resume:
         searches = {name: replay(name, search) for name, search in searches.items()}
         sightings.store(searches)

@@ -1,4 +1,10 @@
-"""Which ordinary run of the simulator shows each twin: no script, and no option set by hand."""
+"""Which ordinary run of the simulator shows each twin: no script, and no option set by hand.
+
+Most twins leave most runs as they are, so many are planted at once, and a run that passes has tried
+them all. A LOUD twin changes the course of many runs and fails in few. Beside it the others would
+be tried in another run than the seed's own, and what shows there would not show again when it is
+planted alone. So loud twins are noticed, and planted apart.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +12,7 @@ import functools
 import gc
 import json
 import signal
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from random import Random
 from typing import NoReturn
@@ -16,11 +21,15 @@ import attrs
 
 from tests.planted import TWINS, planted
 from tests.sim.options import Options
-from tests.sim.simulation import Failure, simulate
+from tests.sim.simulation import Failure, Outcome, simulate
 
 STORED = Path(__file__).with_name("sightings.json")
 RUN_CPU_S = 30
 """A run is given up after so much processor time: a twin may loop for ever."""
+LOUD = 2
+"""A twin that was seen to change so many runs without failing them is loud."""
+LOUD_EACH = 4
+"""Loud twins are planted in one seed of so many: they are few, and cost a run of their own."""
 
 
 @attrs.frozen
@@ -32,8 +41,10 @@ class Search:
     is_found: bool = False
     earlier: list[int] = attrs.Factory(list)
     """Seeds that showed it before the product changed, the latest first. A seed keeps its options
-    and the times of its faults, so these are the likeliest to show it again.
+    and the times of its faults, so these are tried first.
     """
+    changed: int = 0
+    """Runs whose course it was seen to change without failing them."""
 
 
 def load() -> dict[str, Search]:
@@ -42,31 +53,50 @@ def load() -> dict[str, Search]:
     return {name: Search(**stored.get(name, {})) for name, twin in TWINS.items() if not twin.hidden}
 
 
-def store(searches: dict[str, Search]) -> None:
+def store(searches: Mapping[str, Search]) -> None:
     """Write one twin a line, so that a change is easy to review."""
-    lines = [f'  "{name}": {json.dumps(attrs.asdict(searches[name]))}' for name in sorted(searches)]
+    lines = []
+    for name, search in sorted(searches.items()):
+        said = attrs.asdict(search, filter=lambda field, value: value or field.name == "seed")
+        lines.append(f'  "{name}": {json.dumps(said)}')
     STORED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def shown_by(seed: int, names: list[str]) -> Iterator[tuple[str, str]]:
-    """Yield those twins that this run shows, each with its symptom.
+def groups(seed: int, searches: Mapping[str, Search]) -> list[list[str]]:
+    """Choose which of these twins are planted together in this seed."""
+    quiet = [name for name, one in searches.items() if one.changed < LOUD]
+    loud = [name for name in searches if name not in quiet and seed % LOUD_EACH == 0]
+    return [_plantable_together(seed, names) for names in (quiet, loud) if names]
 
-    Most runs show none, so all are planted at once, and only a group that fails is halved. A twin
-    counts when it fails alone. Raises Failure if the run fails without any twin as well.
+
+def noticed_in(seed: int, names: list[str]) -> Iterator[tuple[str, str]]:
+    """Yield the twins that this run shows, each with its symptom, and with "" those that were seen
+    to change its course. A twin is shown when it fails alone.
+
+    Raises Failure if the run fails without any twin as well.
     """
-    error = _error_with(seed, names)
-    gc.collect()
-    if error is None:
+    end = _run_with(seed, names)
+    if isinstance(end, BaseException):
+        yield from _blame(seed, names, end)
+
+
+def _blame(
+    seed: int, names: list[str], end: Outcome | BaseException | None
+) -> Iterator[tuple[str, str]]:
+    """Halve a group for as long as its run is not the one without twins."""
+    clean = _clean(seed)
+    if isinstance(end, Outcome) and (end.events, end.counts) == (clean.events, clean.counts):
         return
-    _check_clean(seed)
     if len(names) > 1:
-        yield from shown_by(seed, names[: len(names) // 2])
-        yield from shown_by(seed, names[len(names) // 2 :])
-    elif not isinstance(error, TypeError | AttributeError):  # a twin that no longer fits
-        yield names[0], f"{type(error).__name__}: {error}".splitlines()[0]
+        for half in (names[: len(names) // 2], names[len(names) // 2 :]):
+            yield from _blame(seed, half, _run_with(seed, half))
+    elif end is None or isinstance(end, Outcome | TypeError | AttributeError):
+        yield names[0], ""  # those two errors are of a twin that no longer fits
+    else:
+        yield names[0], f"{type(end).__name__}: {end}".splitlines()[0]
 
 
-def plantable_together(seed: int, names: list[str]) -> list[str]:
+def _plantable_together(seed: int, names: list[str]) -> list[str]:
     """Choose by lot among twins that replace the same function; keep all others."""
     chosen: list[str] = []
     taken: set[tuple[object, str]] = set()
@@ -78,22 +108,25 @@ def plantable_together(seed: int, names: list[str]) -> list[str]:
     return sorted(chosen, key=names.index)
 
 
-def _error_with(seed: int, names: list[str]) -> BaseException | None:
+def _run_with(seed: int, names: list[str]) -> Outcome | BaseException | None:
+    """None: it took too long."""
+    gc.collect()
     signal.signal(signal.SIGVTALRM, _give_up)
     signal.setitimer(signal.ITIMER_VIRTUAL, RUN_CPU_S, 1)
     try:
-        with suppress(_TooLong), planted(*names):
-            simulate(Options.draw(seed), tail=1)
+        with planted(*names):
+            return simulate(Options.draw(seed), tail=1)
     except Failure as failure:
         return failure.__cause__
+    except _TooLong:
+        return None
     finally:
         signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-    return None
 
 
 @functools.cache
-def _check_clean(seed: int) -> None:
-    simulate(Options.draw(seed))
+def _clean(seed: int) -> Outcome:
+    return simulate(Options.draw(seed))
 
 
 class _TooLong(KeyboardInterrupt):
