@@ -23,6 +23,7 @@ from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
+from tests.sim.checks import Violation
 from tests.sim.housekeeping import SimHousekeeping, Then
 
 if TYPE_CHECKING:
@@ -192,11 +193,14 @@ class SimDisk:
         if member.is_paused:
             member.after_pause.append(lambda: self._sync(life))
             return
+        is_to_fail = "sync" in self.files._failures
         try:
             number = self.store.sync()
         except (PowerCut, StorageError) as error:
             self.failed(error)
             return
+        if is_to_fail and "sync" not in self.files._failures:
+            raise Violation(f"FailStop: server {member.name} goes on after a failed sync (F2)")
         self.is_busy = False
         self.housekeeping.writer_is_idle()
         member.checks.synced(member)
