@@ -428,7 +428,7 @@ class Replica:
                 if compacting.applied(len(batch.data)):
                     upkeep.is_compacting = True
                     upkeep.look()
-                if self.multiplexer.is_pressing:
+                if self.multiplexer.is_pressing or upkeep.awaits_deadline:
                     upkeep.look()
             self.raft.applied(self.multiplexer.index)
 

@@ -146,6 +146,11 @@ class Router:
         """Whether sessions that are to end are on their way through the log."""
         return self._expiry.is_under_way(self.multiplexer)
 
+    @property
+    def is_deadline_in_log(self) -> bool:
+        """Whether an entry that is not applied yet will fire the machines' first deadline."""
+        return self._expiry.is_left_to_log(self.multiplexer)
+
     def keep_alive(self, session_id: int) -> None:
         """A sign of life of this session has come: say whether it can wait."""
         session = self.multiplexer.sessions.get(session_id)

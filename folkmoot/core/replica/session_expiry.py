@@ -77,6 +77,11 @@ class SessionExpiry:
             return math.inf
         return now + max((at - self._raft.leader_time(now)) / 1000, 0.001)
 
+    def is_left_to_log(self, state: Multiplexer) -> bool:
+        """Whether `deadline` passes the machines over, as an entry in the log will fire theirs."""
+        first = state.next_deadline() if self._raft.is_leader_ready else None
+        return first is not None and not self._needs_tick(state, first)
+
     def _next_expiry(self, state: Multiplexer) -> int | None:
         """Return the log time at which the next session may be ended."""
         expiry = state.next_expiry()

@@ -45,6 +45,10 @@ class Upkeep:
         """The log is given up for a snapshot: what of it was not applied yet never will be."""
         self.awaits_office = False
         """This server leads, and may not propose yet."""
+        self.awaits_deadline = False
+        """`due_at` leaves the machines' deadlines out, as an entry in the log will fire the first.
+        An earlier entry may take that one away, and then nothing fires: look after each batch.
+        """
         self.is_compacting = False
         """A compaction is due, or begun: it may need something between two batches."""
         self._replica = replica
@@ -110,6 +114,7 @@ class Upkeep:
         self.is_installing = is_exchanging and snapshots.install.is_writing
         self.due_at = now if self._was_called else self._deadline(now, is_exchanging=is_exchanging)
         self.awaits_office = raft.role is Role.LEADER and not raft.is_leader_ready
+        self.awaits_deadline = replica.router.is_deadline_in_log
         self.look_at = -math.inf if is_exchanging or self._waits else self.due_at
 
     @property

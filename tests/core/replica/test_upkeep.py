@@ -175,3 +175,25 @@ def test_room_for_what_clients_leave_unacknowledged_is_taken() -> None:
         replica.multiplexer.sessions.kept.size_bytes = before + kept_bytes
         replica.upkeep._look_at_reserves(world.now)
         assert replica.reserves.disk.free_bytes == free_bytes - 2 * before
+
+
+@pytest.mark.parametrize("ttl_ms", range(200, 300, 20))  # a heartbeat in between would hide it
+def test_a_deadline_is_kept_when_the_one_before_it_is_cleared_at_the_last_moment(
+    ttl_ms: int,
+) -> None:
+    """Reproduces a leader that slept past a deadline, until its next heartbeat."""
+    world = started()
+    world.open()
+    replica, keys = world.leader.replica, ["m", "map", 1, {}]
+    raft, multiplexer = replica.raft, replica.multiplexer
+    ttls = {"a": ttl_ms, "b": ttl_ms + 60}
+    world.do(*([keys, "set_many", [{key: b""}, ttl]] for key, ttl in ttls.items()))
+    due = multiplexer.time + ttls["a"]
+    world.until(lambda: raft.leader_time(world.now) + 1500 * STEP_S >= due)
+    # One entry deletes "a" just in time. The next would fire its deadline, so no Tick is needed.
+    for sequence, now in ((3, world.now), (4, world.now + 1.5 * STEP_S)):
+        body = encode_commands(world.session, sequence, 2, 0, [[keys, "delete", ["a"]]])
+        raft.propose([Group(Kind.COMMANDS, 1, body)], now)
+    world.now += STEP_S
+    world.until(lambda: multiplexer.next_deadline() is None)
+    assert multiplexer.time <= due + 60 + 1000 * STEP_S
