@@ -61,6 +61,8 @@ BY_SEED = {
     "lock_granted_to_whoever_asks": "OneHolder",
     "sequential_reads_do_not_wait": "ReadsSeeTheirPast",
     "leader_needs_no_lease": "ReadsSeeTheirPast",
+    "lease_ignores_clock_drift": "LeasesArePromised",
+    "read_joins_a_round_under_way": "ReadsAreConfirmed",
     "loop_spins_without_a_leader": "messages beget messages",
     "frozen_one_batch_late": "",
     "frozen_as_it_is_by_then": "OneDigest",
