@@ -66,12 +66,17 @@ class NoCircles(Checker):
 @attrs.define(eq=False, slots=False)
 class OneOfSeveral(Checker):
     rule = "of several requests of one choice one is granted"
+    over: set[tuple[int, int]] = attrs.field(factory=set)
+    """Choices that are to be forgotten. A client whose withdrawal was refused says so too early."""
 
     def step(self, step: Step) -> None:
+        for done in step.done:
+            if done.operation[1] == "choice_over" and not done.error:
+                self.over.add((done.session, done.operation[2][0]))
         rows = [step.multiplexer.directory.named(name) for name in EITHER]
         found = [holder(step.multiplexer, one.id) for one in rows if one is not None]
         chosen = [(one.session, one.request >> NUMBER_BITS) for one in found if one is not None]
-        if len(set(chosen)) < len(chosen):
+        if any(chosen.count(one) > 1 for one in chosen if one not in self.over):
             self.fail(f"{chosen} were granted")
 
 
