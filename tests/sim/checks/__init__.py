@@ -17,10 +17,11 @@ import attrs
 
 from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.client_frames import decode_operations
-from folkmoot.core.raft import Ready, Write
+from folkmoot.core.raft import Message, Ready, Write
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
+from folkmoot.core.state.policy import LOCAL
 
 if TYPE_CHECKING:
     from tests.sim.application import Ask, Call
@@ -65,6 +66,13 @@ class Step:
     events: dict[int, list[tuple[int, list[bytes]]]]
     """Session -> what was published to it: (index, events)."""
 
+    def ask(self, name: str, question: str, *, otherwise: Any) -> Any:
+        """Read a resource, if there is one of that name."""
+        resource = self.multiplexer.directory.named(name)
+        if resource is None:
+            return otherwise
+        return self.multiplexer.query(0, [resource.id, question, []], LOCAL)
+
 
 @attrs.define(eq=False, slots=False)
 class Checker:
@@ -87,6 +95,12 @@ class Checker:
 
     def died(self, member: Member) -> None:
         """A server has crashed or stopped."""
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        """Consensus has handled a message, at this time of the server's clock."""
+
+    def confirming(self, member: Member, token: int) -> None:
+        """Consensus has been asked for a read index."""
 
     def ready(self, member: Member, ready: Ready) -> None:
         """Consensus wants these effects; none of them has happened."""
@@ -184,7 +198,7 @@ class Checks:
             for name in _MOMENTS
         }
         for name in _MOMENTS:
-            if name not in ("applied",):
+            if name not in vars(Checks):
                 setattr(self, name, self._dispatcher(self._wanted[name]))
 
     @staticmethod
@@ -201,6 +215,23 @@ class Checks:
     if TYPE_CHECKING:
 
         def __getattr__(self, name: str) -> Callable[..., None]: ...
+
+    # The most frequent moments are written out: a call with `*args` costs twice as much.
+
+    def turned(self, member: Member) -> None:
+        """A server's turn is over."""
+        for tell in self._wanted["turned"]:
+            tell(member)
+
+    def heard(self, member: Member, message: Message, now: float) -> None:
+        """Consensus has handled a message."""
+        for tell in self._wanted["heard"]:
+            tell(member, message, now)
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        """Consensus wants these effects."""
+        for tell in self._wanted["ready"]:
+            tell(member, ready)
 
     def applied(self, member: Member, batch: Batch, applied: Applied) -> None:
         """A server has applied a batch."""

@@ -35,7 +35,7 @@ class SnapshotSpeaks(Checker):
     def turned(self, member: Member) -> None:
         store = member.disk.store
         start, compacted = store.start.index, store.compaction.index
-        known, applied = member.raft.log.start_index, member.multiplexer.index
+        known, applied = member.raft.state.log.start_index, member.replica.multiplexer.index
         installing = member.replica.snapshots.install.is_writing
         if not (start <= known or installing) or not start <= compacted:
             self.fail(
@@ -60,7 +60,9 @@ class OnlyWhatIsListed(Checker):
         store, files = member.disk.store, member.disk.files
         snapshot = store.snapshot
         listed = {snapshot_file.file_name(one.kind, one.file_id) for one in snapshot.entries}
-        used = listed | set(snapshot._pins) | set(snapshot._begun)
+        used = listed | set(snapshot._pins)
+        if member.disk.housekeeping.compaction is not None:
+            used |= set(snapshot._begun)
         self._compare(member, files.list(snapshot_file.SUBDIR), snapshot_file.SUBDIR, listed, used)
         live = {one.name for one in store._log.segments}
         self._compare(member, files.list(segment.SUBDIR), segment.SUBDIR, live, live)
