@@ -402,8 +402,8 @@ class SubscribedMachine(Machine):
     def cut_subscriptions(self, context: Context, session: int) -> bool:
         """Forget what the session subscribed to; what else it has here stays."""
         owners = self._subscriptions.drop(session)
+        context.worked(len(owners))
         if self.retention is Retention.ENTRIES:
-            context.worked(len(owners))
             context.supersede_all(owners)
         return bool(owners)
 
@@ -432,8 +432,8 @@ class WatchedMachine(SubscribedMachine):
 
     def restore(self, data: Any) -> None:
         """Take what `snapshot` gave."""
-        state, subscriptions = data
-        self.load(state)
+        *state, subscriptions = data
+        self.load(state[0] if len(state) == 1 else state)  # 0.1.0 had no list around the state
         self._subscriptions.restore(subscriptions)
 
     def idle(self) -> bool:

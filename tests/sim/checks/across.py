@@ -10,7 +10,6 @@ import attrs
 from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.policy import LOCAL
 from tests.sim.across import EITHER, SOLD
 from tests.sim.checks import Checker, Step
 
@@ -67,12 +66,17 @@ class NoCircles(Checker):
 @attrs.define(eq=False, slots=False)
 class OneOfSeveral(Checker):
     rule = "of several requests of one choice one is granted"
+    over: set[tuple[int, int]] = attrs.field(factory=set)
+    """Choices that are to be forgotten. A client whose withdrawal was refused says so too early."""
 
     def step(self, step: Step) -> None:
+        for done in step.done:
+            if done.operation[1] == "choice_over" and not done.error:
+                self.over.add((done.session, done.operation[2][0]))
         rows = [step.multiplexer.directory.named(name) for name in EITHER]
         found = [holder(step.multiplexer, one.id) for one in rows if one is not None]
         chosen = [(one.session, one.request >> NUMBER_BITS) for one in found if one is not None]
-        if len(set(chosen)) < len(chosen):
+        if any(chosen.count(one) > 1 for one in chosen if one not in self.over):
             self.fail(f"{chosen} were granted")
 
 
@@ -81,11 +85,8 @@ class SoldTogether(Checker):
     rule = "what a transaction changes changes as a whole, whatever kinds it is of"
 
     def step(self, step: Step) -> None:
-        def ask(name: str, kind: str, question: str) -> Any:
-            return step.multiplexer.query(0, [[name, kind, 1, {}], question, []], LOCAL)
-
-        sold = ask(SOLD, "counter", "get")
-        names = ask(f"{SOLD} names", "map", "size")
-        parcels = ask(f"{SOLD} parcels", "queue", "describe")["ready"]
+        sold = step.ask(SOLD, "get", otherwise=0)
+        names = step.ask(f"{SOLD} names", "size", otherwise=0)
+        parcels = step.ask(f"{SOLD} parcels", "describe", otherwise={"ready": 0})["ready"]
         if not sold == names == parcels:
             self.fail(f"{sold} were sold, and there are {names} names and {parcels} parcels")
