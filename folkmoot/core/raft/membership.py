@@ -296,8 +296,8 @@ class Configuration:
                 raise ValueError("a member that is demoted, and is no voter that is being left")
         except (KeyError, TypeError, ValueError) as error:
             raise RemoteProtocolError(f"configuration of entry {index}: {error}") from error
-        known: dict[str, Any] = {"levels": levels, "calls": calls}
-        return cls(**sets, **known, members=members, last_id=last_id, former=former, index=index)
+        parts: dict[str, Any] = {**sets, "levels": levels, "calls": calls}
+        return cls(**parts, members=members, last_id=last_id, former=former, index=index)
 
     def to_payload(self) -> bytes:
         """Return the payload of a CONFIGURATION group."""

@@ -57,6 +57,10 @@ class MemberTypes:
         """The calls (type, command, count of arguments) that a member may lack, and which one.
         Mostly there are none, and then `check_call` need not be asked.
         """
+        self.begins_list = False
+        """Whether a cluster that lists no calls, as one made by 0.1.0, comes to list them. A server
+        sets it; simulated clusters mostly do without, as the list is larger than their logs.
+        """
 
     def follow(self, own: NodeId, present: Configuration, committed: Configuration) -> None:
         """Heed what is in force, and the other members: also one whose removal may be undone."""
@@ -117,7 +121,7 @@ class MemberTypes:
         member that is started without it by mistake, those who use it would be held up.
         """
         said = self._said_by_all()
-        if said is None or not present:
+        if said is None or not (present or (said and self.begins_list)):
             return present
         members = [self._own, *(one.calls for one in said)]
         if members.count(self._own) == len(members):

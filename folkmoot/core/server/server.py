@@ -240,6 +240,7 @@ class Server:
         )
         if self.transport.identity:
             self.replica.greeting.present(self.transport.identity)
+        self.replica.member_types.begins_list = True
         self.replica.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         self._check_members(raft.configuration)

@@ -772,7 +772,8 @@ def _row(resource: Resource) -> Row:
 
 def shapes_of(machines: Mapping[str, type[Machine]]) -> dict[str, dict[str, _Plain]]:
     """Say how the commands of these types are called, and those of the directory."""
+    kinds: dict[str, type[Machine]] = {**machines, Directory.type_name: Directory}
     return {
         type_name: {name: command.shape() for name, command in kind.commands.items()}
-        for type_name, kind in {**machines, Directory.type_name: Directory}.items()
+        for type_name, kind in kinds.items()
     }

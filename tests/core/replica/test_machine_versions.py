@@ -186,6 +186,16 @@ def test_a_command_stays_in_force_until_no_member_has_it() -> None:
         assert world.leader.replica.raft.configuration.calls == after
 
 
+def test_a_cluster_that_was_made_without_a_list_of_calls_gets_one() -> None:
+    """As one of 0.1.0: else it would stay unguarded in all later upgrades."""
+    world = Members(3, registry=OLD)
+    world.start()
+    for one in world.up:
+        one.replica.member_types.begins_list = True
+    world.run(3.0)
+    assert world.leader.replica.raft.configuration.calls == calls_of(shapes_of(OLD.machines))
+
+
 def test_first_members_with_different_machines_begin_with_what_they_share() -> None:
     config = NodeConfig(members=Members(2).configs)
     both = Registry.of([Sum, Other])
