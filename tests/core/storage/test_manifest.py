@@ -62,3 +62,8 @@ def test_what_was_read_once_is_not_taken_back_by_a_power_cut() -> None:
     assert manifest.load_manifest(files) == newer
     lose_power(files)
     assert manifest.load_manifest(files) == newer
+
+
+def test_only_an_earlier_version_is_outdated() -> None:
+    disks = [MemoryFiles({manifest.NAME: forged(version, b"")}) for version in (2, 3)]
+    assert [manifest.is_outdated(files) for files in disks] == [True, False]
