@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType, decode, encode
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
 from tests.core.replica.test_client_turns import Client, Link, served
 
-HELLO = encode(FrameType.HELLO, 1, "client", b"", 0, "by hand")
+HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
 SECRET = b"s" * 16
 OPEN = encode(FrameType.OPEN_SESSION, SECRET, 1000, "by hand")
 
@@ -31,8 +31,14 @@ def connected(world: Members, data: bytes = b"") -> Link:
     [
         (OPEN, "OPEN_SESSION before HELLO"),
         (encode(FrameType.HELLO, 99, "client", b"", 0, ""), "speaks protocol version 99"),
-        (encode(FrameType.HELLO, 1, "peer", b"", 0, ""), "members connect to the peer address"),
-        (encode(FrameType.HELLO, 1, "client", b"x" * 16, 0, ""), "belongs to cluster 7878"),
+        (
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", b"", 0, ""),
+            "members connect to the peer address",
+        ),
+        (
+            encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""),
+            "belongs to cluster 7878",
+        ),
         (HELLO + HELLO, "a second HELLO"),
         (HELLO + encode(FrameType.OPEN_SESSION, b"s", 1000, ""), "secret has 16 bytes, got 1"),
         (HELLO + OPEN + OPEN, "a connection that has a session"),
