@@ -227,7 +227,9 @@ class _ByType(dict[type, T]):
         self._find_out = find_out
 
     def __missing__(self, kind: type) -> T:
-        self[kind] = found = self._find_out(kind)
+        found = self._find_out(kind)
+        if "<locals>" not in kind.__qualname__:  # such a class may keep a whole cluster alive
+            self[kind] = found
         return found
 
 

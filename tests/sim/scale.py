@@ -10,6 +10,7 @@ from unittest import mock
 from folkmoot.core.replica import client_output, client_turns, replica, session_delivery
 from folkmoot.core.replica import outstanding_commands as outstanding_commands
 from folkmoot.core.replica import read_queue as reading
+from folkmoot.core.session import congestion, pipeline
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
@@ -30,6 +31,8 @@ def scaled(options: Options) -> Iterator[None]:
         (client_output, "PULL_BYTES", 2 * options.frame_bytes),
         (client_output, "TURN_BYTES", 4 * options.frame_bytes),
         (outstanding_commands, "ROUTE_BYTES", options.frame_bytes),
+        (congestion, "WINDOW_BYTES", min(512 + 64 * options.frame_bytes, 32 << 10)),
+        (pipeline, "WINDOW_BYTES", min(512 + 64 * options.frame_bytes, 32 << 10)),
         (client_turns, "SHARE", max(1, options.frame_bytes >> 8)),
         (client_turns, "TURN", max(2, options.frame_bytes >> 6)),
         (replica, "APPLY_BYTES_PER_TURN", options.apply_bytes),
