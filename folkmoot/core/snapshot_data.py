@@ -63,8 +63,8 @@ class Parts:
 
     __slots__ = ("_numbers",)
 
-    def __init__(self) -> None:
-        self._numbers = array("q")
+    def __init__(self, parts: Iterable[tuple[int, int]] = ()) -> None:
+        self._numbers = array("q", chain.from_iterable(parts))
 
     def append(self, part: tuple[int, int]) -> None:
         """Add one."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
+from typing import Any
 
 import anyio
 import pytest
@@ -135,7 +136,7 @@ def test_commands_that_are_answered_need_no_keep_alive() -> None:
     assert client.frames(FrameType.KEEP_ALIVE) == []
 
 
-Write = Callable[[float | None], Awaitable[None]]
+Write = Callable[[float | None], Coroutine[Any, Any, None]]
 CAPACITY = 80
 """Commands a second."""
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from folkmoot.core.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.log_write import HardState, LogPoint
-from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey
+from folkmoot.core.snapshot_data import Frozen, Ledger, Parts, RecordKey
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.log_store import LogStore
@@ -49,7 +49,7 @@ def golden_compacted_disk() -> dict[str, bytes]:
     log.commit(
         [commands(1, 10, 3, named, many, [1, "set", [["k5"]]], [1, "remove", [["k5"]]])], term=1
     )
-    ledger = Ledger(array("Q", [1, 3]), {2: 3}, array("Q", [3]), [], {1: 1}, [])
+    ledger = Ledger(array("Q", [1, 3]), {2: 3}, array("Q", [3]), Parts(), {1: 1}, [])
     records: dict[RecordKey, bytes | None] = {
         (3, 3): b"a session",
         (2, 1): b"the map",
@@ -60,7 +60,7 @@ def golden_compacted_disk() -> dict[str, bytes]:
     log.commit(
         [commands(5, 1010, 5_000_000_000, *([1, "set", [[key]]] for key in ("k3", "k1", "k6")))]
     )
-    ledger = Ledger(array("Q", [5, 6, 7]), {}, array("Q", [1]), [(2, 1)], {}, [])
+    ledger = Ledger(array("Q", [5, 6, 7]), {}, array("Q", [1]), Parts([(2, 1)]), {}, [])
     compacted(log.store, Frozen(7, 1010, ledger, {(1, 0): b"the core, later", (3, 3): None}, trim))
     log.store.trim(4)
     log.store.sweep()
