@@ -685,7 +685,7 @@ async def test_a_member_that_is_gone_is_passed_over() -> None:
 async def test_another_protocol_version_is_named_when_time_runs_out() -> None:
     async with pair(protocol_version=9) as (client, _):
         await until(lambda: bool(client.core.connector.addresses.causes))
-        with pytest.raises(OperationTimeout, match=r"speaks 1, this server 9"):
+        with pytest.raises(OperationTimeout, match=r"speaks 2, this server 9"):
             await client.wait_ready(timeout=0)
 
 
