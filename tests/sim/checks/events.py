@@ -35,7 +35,11 @@ class EventsOnceInOrder(Checker):
     answered_index: dict[int, int] = attrs.field(factory=dict)
     """Session -> the highest index of an answer to a command of it."""
 
+    ended: set[int] = attrs.field(factory=set)
+    """Sessions that have ended: they are still given their answers, but no more events."""
+
     def step(self, step: Step) -> None:
+        self.ended.update(one.session_id for one in step.applied.ended)
         for session, batches in step.events.items():
             stream = self.published.setdefault(session, [])
             for index, events in batches:
@@ -82,7 +86,7 @@ class EventsOnceInOrder(Checker):
             return
         at = self._next(session, stream)
         answered = self.answered_index.get(session, 0)
-        if at < len(stream) and stream[at][0] < answered:
+        if at < len(stream) and stream[at][0] < answered and session not in self.ended:
             self.fail(
                 f"session {session} of {client.name} has an answer of index {answered} "
                 f"and not the event of index {stream[at][0]}"
