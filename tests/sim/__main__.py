@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.planted.registry import TWINS
 from tests.sim.campaign import LONG_RUN, Tally, run_all, with_bug
 from tests.sim.checks import Violation
 from tests.sim.options import CHANGES, Options
@@ -27,6 +28,8 @@ def main(argv: list[str] | None = None) -> int:
     """Run one seed or many; 1 if one fails, 2 if a long run never saw something."""
     parser = _parser()
     arguments = parser.parse_args(argv)
+    if arguments.bug and arguments.bug not in TWINS:
+        parser.error(f"--bug: no function in tests/planted is called {arguments.bug!r}")
     if arguments.options is not None:
         try:
             options = Options.parse(arguments.options)
@@ -47,7 +50,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--nodes", type=int, choices=(3, 5), help="instead of what the seed says")
     add("--with", choices=CHANGES, default="", dest="changes", help="what alone changes")
-    add("--bug", default="", help="plant this bug: a name from tests/sim/seeds.json")
+    add("--bug", default="", help="plant this bug: the name of a twin in tests/planted")
     add = parser.add_argument_group("many runs").add_argument
     add("--seeds", type=int, help="run so many (default: 20, or all that fit into --seconds)")
     add("--seconds", type=float, help="hand out no more seeds after so long")

@@ -225,7 +225,10 @@ def store(found: Mapping[str, list[int]]) -> None:
 def main(chosen: Sequence[str]) -> int:
     """Look for seeds for these bugs, or for all; 1 if one shows in none."""
     by_bug = stored()
-    bugs = chosen or [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SCRIPT]
+    listed = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SCRIPT]
+    bugs = chosen or listed
+    if unknown := sorted(set(bugs) - set(listed)):
+        sys.exit(f"{unknown[0]!r} is in no table of tests/sim/hunt.py: add it to BY_SEED first")
     with ProcessPoolExecutor() as processes:
         found = processes.map(hunt, bugs, [by_bug.get(bug, []) for bug in bugs])
         for bug, seeds in zip(bugs, found, strict=True):

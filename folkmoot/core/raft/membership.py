@@ -224,7 +224,8 @@ class Configuration:
             text = f"members {sorted(turned)} would become or cease to be witnesses while they vote"
             raise UsageError(f"{text}: make them learners first")
         last_id, levels = max(self.last_id, target.last_id), higher(self.levels, target.levels)
-        target = evolve(target, former=self._former(self.voters | target.members.keys()))
+        former = self._former(self.voters | target.members.keys())
+        target = evolve(target, former=former, calls=target.calls or self.calls)
         if target.voters == self.voters:
             return evolve(target, last_id=last_id, levels=levels)
         staying = {i: address for i, address in self.members.items() if i in self.voters}

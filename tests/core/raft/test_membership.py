@@ -234,3 +234,9 @@ def test_a_wrong_optional_field_is_named(fields: dict[str, object], text: str) -
 def test_the_configuration_of_a_batch_is_decoded_once() -> None:
     batch = configuration_batch(voters(1), 1, 1)
     assert from_batch(batch) is from_batch(batch)
+
+
+def test_a_change_of_members_keeps_the_calls_that_are_in_force() -> None:
+    """Without them a server takes all of its own commands for known to a member that is away."""
+    present = attrs.evolve(voters(1, 2, 3), calls={"till": b"1234"})
+    assert present.towards(voters(1, 2)).settled().calls == present.calls

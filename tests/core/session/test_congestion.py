@@ -11,15 +11,17 @@ import anyio
 import pytest
 from anyio.abc import TaskGroup
 
+from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import FrameType
-from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.core.errors import FolkmootError, OperationTimeout, Overloaded
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,
     GROWTH,
     ROUND_TRIP_S,
     SLOW_S,
     WINDOW_BYTES,
+    Congestion,
     window_after,
 )
 from folkmoot.core.session.pipeline import Command
@@ -134,6 +136,52 @@ def test_commands_that_are_answered_need_no_keep_alive() -> None:
         client.do(target)
         answer_all(client, 0.1)
     assert client.frames(FrameType.KEEP_ALIVE) == []
+
+
+def test_an_answer_does_not_put_off_the_acknowledgement_of_many_events() -> None:
+    client = Driver().ready()
+    client.wait(0.1)
+    signs = client.core.signs
+    signs.received_events(10_000, 0)
+    signs.acknowledged(client.now)
+    assert signs.due_at < client.now
+
+
+def test_overload_is_growth_in_periods_in_a_row() -> None:
+    congestion = Congestion(0.0, 0, 0)
+    for second, (issued, answered) in enumerate([(200, 100), (300, 200), (500, 300)], 1):
+        congestion.count(second, issued, answered)
+    assert not congestion.is_overload
+    congestion.count(4.0, 700, 400)
+    assert congestion.is_overload
+
+
+@in_virtual_time
+async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -> None:
+    async with world(limits=LimitsConfig(session_window=1)) as (client, server, _):
+        counter = client.resource("n", "counter")
+        await counter.command("add", 0)
+        while not client.core.pipeline.is_overloaded:
+            server.hold()
+            for _number in range(5):
+                counter.send("add", 0)
+            await anyio.sleep(0.1)
+            server.release()
+        server.hold()
+        await server.stop_listening(1)
+        server.cut()
+        assert client.core.pipeline.is_overloaded, "it has not heard of that yet"
+        with pytest.raises(OperationTimeout):
+            await counter.command("add", 1, timeout=2.0)
+
+
+@in_virtual_time
+async def test_each_operation_of_a_transaction_counts_in_the_outbox() -> None:
+    async with world(ClientConfig(outbox_max=3)) as (client, _, _):
+        counter = client.resource("n", "counter")
+        with pytest.raises(Overloaded, match="outbox_max"), Together(client):  # noqa: PT012
+            for _ in range(3):
+                counter.send("add", 1)
 
 
 Write = Callable[[float | None], Coroutine[Any, Any, None]]

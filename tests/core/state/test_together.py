@@ -13,6 +13,7 @@ from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.machine import Context, Machine, Registry, command, frees
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.together import EVENTS_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import SMALL, Client, Log, Scratch
@@ -405,3 +406,26 @@ def test_what_all_tell_watchers_is_bounded() -> None:
     many = [name, "set_many", [dict.fromkeys(map(str, range(100)), b"")]]
     assert "limit_exceeded" in codes(together(log.client(), *[many] * 30))
     assert together(log.client(), many, many)[0] is None
+
+
+def test_commands_by_id_keep_to_their_fences() -> None:
+    """Those without a fence take a short way."""
+    log = Log(SMALL, Registry.of(BUILTIN_MACHINES))
+    client = log.client()
+    lock, counter = client.open("l", "lock"), client.open("n", "counter")
+    client.do(counter, "add", 1)
+    token = client.do(lock, "acquire", 1, None)
+    assert codes(together(client, [counter, "add", [1], [lock, token]]))[0] is None
+    client.do(lock, "release", token)
+    assert codes(together(client, [counter, "add", [1], [lock, token]])) == [0, "fenced"]
+
+
+def test_the_events_of_commands_by_id_add_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    log, client, a, b = start()
+    other = log.client()
+    for one in (a, b):
+        other.do(one, "watch")
+    monkeypatch.setattr(Stock, "events_of", lambda *_: EVENTS_MAX // 2 + 1)
+    assert codes(together(client, [a, "change", [1]])) == [None, 6]
+    answers = together(client, [a, "change", [1]], [b, "change", [1]])
+    assert codes(answers) == [1, "not_done", "limit_exceeded"]

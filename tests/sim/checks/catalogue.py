@@ -19,6 +19,7 @@ from tests.sim.checks.consensus import (
 )
 from tests.sim.checks.durability import (
     AcknowledgedIsDurable,
+    AcknowledgedIsTheLeaders,
     AppliedIsDurable,
     BelievedIsDurable,
     CommittedIsDurable,
@@ -103,6 +104,7 @@ CAUSES: list[type[Checker]] = [
     OneChangeAtATime,
     TransfersEnd,
     BelievedIsDurable,
+    AcknowledgedIsTheLeaders,
     TornTailsAreGone,
     ExpiredByAnEntry,
 ]

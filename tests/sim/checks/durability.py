@@ -70,6 +70,23 @@ class AcknowledgedIsDurable(Checker):
 
 
 @attrs.define(eq=False, slots=False)
+class AcknowledgedIsTheLeaders(Checker):
+    rule = "§3.5: a follower acknowledges only entries that it has in common with its leader"
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        for node_id, message in ready.messages:
+            if not (isinstance(message, AppendReply) and message.success):
+                continue
+            leader, logs = self.world.leader(), self.world.ledger.logs
+            if leader is None or (leader.node_id, leader.raft.term) != (node_id, message.term):
+                continue  # its log may have changed since it led
+            own, theirs, index = logs[member.name], logs[leader.name], message.match_index
+            found, wanted = own.entries.get(index), theirs.entries.get(index)
+            if index > max(own.start, theirs.start) and found != wanted:
+                self.fail(f"server {member.name} acknowledges {found} at {index}, not {wanted}")
+
+
+@attrs.define(eq=False, slots=False)
 class BelievedIsDurable(Checker):
     rule = "B7: the log that consensus takes for durable is the one on the disk"
 
