@@ -35,6 +35,9 @@ def reaches(
             found = holder(state, resource_id)
             if found is None or (found.session, found.request) == (task.session, request):
                 continue
+            machine: Any = state.directory.resources[resource_id].machine
+            if not machine.has_claim(task.session, request):
+                continue  # it has given up, and says so in a later frame
             claim = found.session, resource_id, found.request
             if claim in wanted:
                 return True

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.core.session.resources import Target
-from folkmoot.core.state.journal import REVOKED
+from folkmoot.core.state.journal import REVOKED, UNREAD
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives._grant_queue import GrantQueue
 from folkmoot.primitives._subscriptions import Subscriptions
@@ -180,21 +180,25 @@ class OneHolder(Checker):
 class NothingOwnedByTheDead(Checker):
     rule = (
         "H8, I2: what a session owned or waited for is gone in the entry that ends it; if it ends "
-        "because a right is revoked, one timeout later, as its client may still count on it"
+        "early (a right is revoked, or too much is unread), one timeout later, as its client may "
+        "still count on it"
     )
-    revoked_at: dict[int, int] = attrs.field(factory=dict)
+    ended_early_at: dict[int, int] = attrs.field(factory=dict)
     """Session -> log time."""
 
     def step(self, step: Step) -> None:
         for one in step.applied.ended:
             if one.reason == REVOKED:
                 self.world.trace.count("sessions revoked")
-                self.revoked_at[one.session_id] = step.batch.log_time
+            known = step.multiplexer.journal.ended.get(one.session_id)
+            is_unread = one.reason == "expired" and known is not None and known.why == UNREAD
+            if one.reason == REVOKED or is_unread:
+                self.ended_early_at[one.session_id] = step.batch.log_time
         if not step.applied.ended and step.batch.last_index % 16:
             return
         alive = step.multiplexer.sessions
         since = step.batch.log_time - 1000 * self.world.options.session_timeout_s
-        spared = {one for one, time in self.revoked_at.items() if time > since}
+        spared = {one for one, time in self.ended_early_at.items() if time > since}
         for resource in step.multiplexer.directory.resources.values():
             owners = list(resource.sessions)
             grants: GrantQueue | None = getattr(resource.machine, "_grants", None)
