@@ -209,10 +209,19 @@ class SimClient:
 
 def _make_greedy(pipeline: Pipeline) -> None:
     """Let a client send more at once than the servers have said that they take."""
-    keep_to = pipeline.keep_to
+    keep_to, repeat_frames = pipeline.keep_to, pipeline.repeat_frames
 
     def keep_to_more(limits: LimitsConfig, frame_bytes: int) -> None:
         keep_to(limits, frame_bytes)
         pipeline.window *= 2
 
+    def repeat_in_frames_that_fit(session_id: int, event_index: int) -> list[bytes]:
+        """One frame of more than the servers' window would be refused for ever."""
+        usual = pipeline.frame_operations
+        pipeline.frame_operations = min(usual, pipeline.window // 2)
+        frames = repeat_frames(session_id, event_index)
+        pipeline.frame_operations = usual
+        return frames
+
     pipeline.keep_to = keep_to_more  # type: ignore[method-assign]
+    pipeline.repeat_frames = repeat_in_frames_that_fit  # type: ignore[method-assign]

@@ -332,7 +332,8 @@ def test_a_thread_works_on_a_queue_until_the_cluster_is_closed() -> None:
             all_done.set()
 
     def run() -> None:
-        with pytest.raises(folkmoot.ClosedError):
+        # As for every wait: the first if it has asked for the next item already, else the second.
+        with pytest.raises((folkmoot.SessionClosed, folkmoot.ClosedError)):
             jobs.run(work)
 
     with folkmoot.sync.open("memory://") as own:
