@@ -389,7 +389,10 @@ class Client:
             self.collector(call)
             return
         pipeline = self.core.pipeline
-        self._check_room(call, len(pipeline.outbox))
+        if len(pipeline.outbox) >= self.config.outbox_max:
+            raise self._overloaded(len(pipeline.outbox))
+        if len(call.body) > SMALL_BYTES or not call.target.id:
+            self._check_size(call)
         pipeline.issue(call)
         if not self._is_turn_asked:
             self._is_turn_asked = True
@@ -423,7 +426,10 @@ class Client:
         self._check()
         if self.collector is not None:
             raise UsageError(f"{call.target!r}: a read cannot be done together with commands")
-        self._check_room(call, len(core.reads.queued))
+        if len(core.reads.queued) >= self.config.outbox_max:
+            raise self._overloaded(len(core.reads.queued))
+        if len(call.body) > SMALL_BYTES or not call.target.id:
+            self._check_size(call)
         if self.recorder is not None:
             call.began = self.recorder.now()
         core.read(call)
@@ -452,13 +458,10 @@ class Client:
             raise UsageError("this client is not running yet: use it inside `async with`")
         self._home.check()
 
-    def _check_room(self, operation: SentOperation, waiting: int) -> None:
-        if waiting >= self.config.outbox_max:
-            raise self._overloaded(waiting)
-        if len(operation.body) > SMALL_BYTES or not operation.target.id:
-            too_large = self.core.traffic.too_large(operation)
-            if too_large is not None:
-                raise too_large
+    def _check_size(self, operation: SentOperation) -> None:
+        too_large = self.core.traffic.too_large(operation)
+        if too_large is not None:
+            raise too_large
 
     def _overloaded(self, waiting: int) -> Overloaded:
         return Overloaded(

@@ -223,7 +223,11 @@ class Restore:
             *(items.indexes, items.times, items.sessions, items.resources, items.operations),
             strict=True,
         )
-        for position, (index, time, session, resource_id, (name, args)) in enumerate(entries):
+        for position, (index, time, session, resource_id, operation) in enumerate(entries):
+            try:
+                name, args = operation
+            except (TypeError, ValueError) as error:
+                raise StorageCorrupt(f"entry {index} of the snapshot is no operation") from error
             resource = resources.get(resource_id)
             if resource is None or resource.fault is not None:
                 continue
