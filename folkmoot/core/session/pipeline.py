@@ -134,7 +134,7 @@ class Command(SentOperation):
         args: tuple[object, ...],
         fence: tuple[int, int] | None = None,
     ) -> None:
-        SentOperation.__init__(self, target, name, args, fence)  # `super()` costs a third more
+        SentOperation.__init__(self, target, name, args, fence)  # hot path: spares `super()`
         self.together: Sequence[Command] = ()
         """Those that are only sent in one frame with it, and in this order, itself among them."""
         self.head_bytes = 0
