@@ -214,11 +214,14 @@ def merge(
     leading = max(leaders, key=newness) if leaders else None
     lags = _lags(leading, statuses) if leading else {}
     sent = {one["node_id"]: one.get("snapshot") for one in leading["members"]} if leading else {}
+    # One that has just moved knows that before the others do.
+    where = {one["node_id"]: one for one in members}
+    where |= {i: one for i in statuses for one in statuses[i]["members"] if one["node_id"] == i}
     views = tuple(
         MemberView(
             node_id=member["node_id"],
-            client_address=member["client_address"],
-            peer_address=member["peer_address"],
+            client_address=where[member["node_id"]]["client_address"],
+            peer_address=where[member["node_id"]]["peer_address"],
             voter=member["voter"],
             will_vote=bool(member.get("will_vote")),
             priority=int(member.get("priority", 1)),

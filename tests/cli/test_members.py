@@ -96,3 +96,10 @@ def test_a_disk_that_is_low_is_shown_and_the_leaders_is_the_clusters_trouble() -
     assert rows(found)[1]["trouble"] == "disk low"
     found = view(answer(1, "leader", 2) | {"storage": {"low": False, "memory_low": True}})
     assert (found.health, rows(found)[0]["trouble"]) == ("memory low", "memory low")
+
+
+def test_a_member_that_has_just_moved_is_shown_where_it_says_that_it_is() -> None:
+    moved = answer(2, "follower", 2)
+    moved["members"] = [one | {"client_address": "there:1"} for one in MEMBERS]
+    found = view(answer(1, "leader", 2), moved)
+    assert [one.client_address for one in found.members] == ["c:1", "there:1", "c:3"]

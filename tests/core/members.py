@@ -44,6 +44,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.frame import FrameReader
 from tests.core.greetings import greet
+from tests.core.known import known_by
 from tests.core.scratch import Scratch
 from tests.core.shelf import Shelf, Tally
 
@@ -354,7 +355,7 @@ class Members:
         def is_taken_in() -> bool:
             changes = self.elect().replica.member_changes
             with suppress(Unavailable):
-                answers.append(changes.join(self.now, info, self.registries[1].levels))
+                answers.append(changes.join(self.now, info, *known_by(self.registries[1])))
             return bool(answers) and answers[-1] is not None
 
         self.until(is_taken_in)

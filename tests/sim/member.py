@@ -16,21 +16,21 @@ import attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, Overloaded
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import calls_of, lacking
+from folkmoot.core.levels import lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.server.startup import recovered_raft, restored
-from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotTaken
+from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
+from tests.core.known import known_by
 from tests.sim.checks import Checks
 from tests.sim.disk import SimDisk
 from tests.sim.fragile import Fragile, mend, mended
@@ -272,16 +272,20 @@ class Member:
         directory_id = b"directory%7d" % self.node_id
         registry = self.world.registry
         # Only where releases differ: the list is larger than the logs of many runs are.
-        calls = calls_of(shapes_of(registry.machines)) if self.world.options.upgrade_rate else {}
+        calls = known_by(registry)[1] if self.world.options.upgrade_rate else {}
         new = new_identity(self.config, directory_id, registry.levels, calls)
         if self.world.options.greets:
             return new
         return attrs.evolve(new, cluster_id=CLUSTER_ID, is_founded=True)
 
+    @property
+    def release(self) -> Registry:
+        """The machines that are installed."""
+        return self.world.newest_registry if self.has_new_release else self.world.registry
+
     def _registry(self) -> Registry:
         """The machines of this life: perhaps some were mended since the last."""
-        world, mending = self.world, self.world.options.mending
-        registry = world.newest_registry if self.has_new_release else world.registry
+        world, mending, registry = self.world, self.world.options.mending, self.release
         if not mending or not world.faults or self._rng.random() >= mending:
             return registry
         world.trace.count("machines mended")
@@ -293,6 +297,10 @@ class Member:
             self.world.trace.count("snapshots installed")
             self._count_restored()
             self.checks.went_over(self)
+        elif isinstance(event, SnapshotOvertaken):
+            self.world.trace.count("transfers overtaken by the log")
+            if self.world.is_healing:  # the operator does what the warning says
+                self.replica.snapshots._reads._bytes_per_s *= 2
         elif isinstance(event, SnapshotDiscarded):
             self.world.trace.add("snapshot discarded", self.name, event.why)
             self.world.trace.count("received snapshots damaged")

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from folkmoot.core.errors import FolkmootError, StorageFull
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.types import NodeId
+from tests.core.known import known_by
 from tests.sim.network import Way
 from tests.sim.options import Fault
 
@@ -239,7 +240,14 @@ class Nemesis:
         leader = self.world.leader()
         if leader is None or leader.is_paused:
             return
-        raft = leader.raft
+        raft, lacking = leader.raft, leader.replica.member_changes.lacking
+        # Who comes back is taken in as a newcomer would be.
+        refused = {
+            node_id
+            for node_id, one in self.world.members.items()
+            if node_id not in raft.configuration.members and lacking(*known_by(one.release))
+        }
+        voters, learners = ([i for i in ids if i not in refused] for ids in (voters, learners))
         followers = raft.status()["progress"]
         reached = {int(i): int(one["match_index"]) for i, one in followers.items()}
         reached[leader.node_id] = raft.last_index

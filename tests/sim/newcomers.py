@@ -16,6 +16,7 @@ from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.server.joining import identity_of
 from folkmoot.core.types import NodeId
+from tests.core.known import known_by
 from tests.sim.member import Member
 
 if TYPE_CHECKING:
@@ -32,6 +33,9 @@ class Newcomers:
         self._lost: NodeId | None = None
         """Whose place is to be taken; until that is done no other copy may get lost."""
         self._count = 0
+        self._rng = world.random("newcomers")
+        self.with_new_release: set[bytes] = set()
+        """The directories of those who have it. The others try with the old one first."""
 
     @property
     def is_awaited(self) -> bool:
@@ -57,6 +61,8 @@ class Newcomers:
             will_vote=True,
             replaces=member.node_id,
         )
+        if not world.options.upgrade_rate or self._rng.random() < 0.5:
+            self.with_new_release.add(info.directory_id)
         world.by_address[info.client_address] = member  # nobody is there until it starts
         if world.options.greets and member.config.members and world.strangers.present is None:
             world.strangers.come_back_blank(member.node_id, lambda: self._ask(info))
@@ -68,12 +74,16 @@ class Newcomers:
         world, answer = self.world, None
         for member in list(world.members.values()):
             if member.is_up and not member.is_paused and member.raft.role is Role.LEADER:
+                is_new = info.directory_id in self.with_new_release
+                known = known_by(world.newest_registry if is_new else world.registry)
                 try:
-                    answer = member.replica.member_changes.join(
-                        member.local_now(), info, world.newest_registry.levels
-                    )
-                except BadCommand:  # whose place it was to take has left meanwhile
-                    info = attrs.evolve(info, replaces=0)
+                    answer = member.replica.member_changes.join(member.local_now(), info, *known)
+                except BadCommand as error:
+                    if "in force" in str(error) and not is_new:
+                        world.trace.count("newcomers refused as too old")
+                        self.with_new_release.add(info.directory_id)
+                    else:  # whose place it was to take has left meanwhile
+                        info = attrs.evolve(info, replaces=0)
                     continue
                 except FolkmootError:
                     continue
@@ -88,7 +98,7 @@ class Newcomers:
         member = Member(world, NodeId(answer["node_id"]), world.new_clock())
         member.configure(peer_address=info.peer_address, client_address=info.client_address)
         member.identity = identity_of(answer, info.directory_id)
-        member.has_new_release = True
+        member.has_new_release = info.directory_id in self.with_new_release or world.is_healing
         world.trace.add("newcomer", member.name)
         world.add(member)
         member.start()

@@ -44,7 +44,7 @@ METRICS = "folkmoot/metrics"
 """The name on which "read" lets a client see the metrics."""
 _OF_SERVERS = ("status", "history", "join")
 """All that a server's certificate may ask at the address for clients."""
-_CERTIFICATE = 7
+_CERTIFICATE = 8
 """Where that stands among the arguments of `join`."""
 _UNPROVED = (
     "this client has no certificate, and its token is missing, unknown, revoked or has ended: an "

@@ -134,6 +134,20 @@ class MemberTypes:
                 due[type_name] = joined(kept | set.intersection(*each))
         return due
 
+    def lacking(self, present: Calls, calls: Calls) -> str:
+        """Say what a newcomer with `calls` lacks of those in force, or about to be, if anything."""
+        for type_name, listed in sorted(self.calls_due(present).items()):
+            missing = checksums(listed) - checksums(calls.get(type_name, b""))
+            if type_name not in calls:
+                return f"machine {type_name!r} is in force, and is not known here"
+            if missing:
+                own = forms(self._shapes.get(type_name, {}))
+                name = next((repr(name) for name, _, one in own if one in missing), "a command")
+                return (
+                    f"{name} of machine {type_name!r} is in force, and is missing or differs here"
+                )
+        return ""
+
     def check(self, type_name: str, version: int) -> None:
         """Raise BadCommand where a member may not know a type, or that version of it."""
         in_force = level_of(self._levels, type_name) if type_name in self._in_force else 0

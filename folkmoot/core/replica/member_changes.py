@@ -35,7 +35,7 @@ from folkmoot.core.errors import (
     Overloaded,
     Unavailable,
 )
-from folkmoot.core.levels import Levels, higher, lacking
+from folkmoot.core.levels import Calls, Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
 from folkmoot.core.state.machine import operates
@@ -290,13 +290,15 @@ class MemberChanges:
 
     # -- what is asked for ---------------------------------------------------------------------
 
-    def join(self, now: float, info: MemberInfo, known_levels: Levels) -> dict[str, object] | None:
+    def join(
+        self, now: float, info: MemberInfo, levels: Levels, calls: Calls
+    ) -> dict[str, object] | None:
         """Take a newcomer in. Asked again and again, until the answer is not None: then the entry
-        that names it is committed.
+        that names it is committed. `levels` and `calls` are what it knows.
         """
         self._replica.check_leader()
         replica, present = self._replica, self._replica.raft.configuration
-        lacks = lacking(present.levels, known_levels)
+        lacks = self.lacking(levels, calls)
         if lacks:
             raise BadCommand(f"{lacks}: start the newcomer with what the members have")
         if present.is_retired(info.certificate):
@@ -355,6 +357,11 @@ class MemberChanges:
         place = f" in the place of member {info.replaces}" if info.replaces else ""
         self._tell(f"member {node_id} at {info.peer_address} joins{place}", node_id)
         return None
+
+    def lacking(self, levels: Levels, calls: Calls) -> str:
+        """Say why a server that knows only that would stop at this cluster's log, if it would."""
+        types, present = self._replica.member_types, self._replica.raft.configuration
+        return lacking(present.levels, levels) or types.lacking(present.calls, calls)
 
     def remove(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
         """Remove a member; return the entry that begins the change, or None: ask again."""
@@ -514,6 +521,7 @@ def join(
     replaces: Entry,
     votes: bool,
     levels: Annotated[dict[str, int], Count(LEVELS_MAX)],
+    calls: Annotated[dict[str, bytes], Count(LEVELS_MAX)],
     cluster: str,
     certificate: Annotated[str, Size(200)] = "",
 ) -> dict[str, object] | None:
@@ -535,7 +543,7 @@ def join(
         replaces=replaces,
         certificate=certificate,
     )
-    return replica.member_changes.join(now, info, levels)
+    return replica.member_changes.join(now, info, levels, calls)
 
 
 @operates

@@ -515,7 +515,15 @@ class Replica:
         leader, members = self.raft.leader, self.raft.configuration.members
         if leader is None or leader not in members:
             return (0, "")
-        return (leader, members[leader].client_address)
+        return (leader, self.addresses_of(leader)[1])
+
+    def addresses_of(self, node_id: NodeId) -> tuple[str, str]:
+        """Return where members and clients reach a member. A server that has moved gives its new
+        addresses at once, before a leader has put them into the configuration.
+        """
+        own = self.greeting.told.get(node_id) if node_id == self.node_id else None
+        info = own or self.raft.configuration.members[node_id]
+        return info.peer_address, info.client_address
 
     def add_connection(self, connection: ClientConnection) -> None:
         """Take a client's connection: it has `hello_timeout_s` to say who it is."""

@@ -29,7 +29,7 @@ from folkmoot.core.errors import (
     from_wire,
 )
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import Levels
+from folkmoot.core.levels import Calls, Levels
 from folkmoot.core.raft import Configuration
 from folkmoot.core.server.peer import Absence
 from folkmoot.core.snapshot.bootstrap import Bootstrap
@@ -87,7 +87,7 @@ class _Answers:
 
 
 async def join(
-    transport: Transport, config: NodeConfig, directory_id: bytes, levels: Levels
+    transport: Transport, config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls
 ) -> Identity:
     """Have a cluster take this server in, and return what its data directory begins with.
 
@@ -104,7 +104,7 @@ async def join(
     question = (
         "join",
         *(own.peer_address, own.client_address, directory_id),
-        *(wanted.replaces, wanted.votes, dict(levels), config.cluster),
+        *(wanted.replaces, wanted.votes, dict(levels), dict(calls), config.cluster),
         transport.identity or "",
     )
     log.info("asking the cluster at %s to take this server in", wanted.addresses)

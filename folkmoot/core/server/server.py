@@ -188,7 +188,7 @@ class Server:
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and is_unused(self._files):
             await check_free(self.transport, config)
-            return await join(self.transport, config, identity.directory_id, levels)
+            return await join(self.transport, config, identity.directory_id, levels, calls)
         if found is None or found.is_blank:
             return founded_alone(identity) if config.is_embedded else identity
         # Who joined later may have an id that no list of first members has.

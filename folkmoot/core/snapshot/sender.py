@@ -11,6 +11,8 @@ an archive that its follower does not ask for is given up, and its files with it
 While an archive is sent, the log behind it must not be trimmed, or the follower could not go on
 from it: `oldest` tells (bugs E7). Where the log is trimmed all the same, as it has become too long,
 the follower is offered the snapshot as it is now, and keeps the files that both have.
+With a rate too low for the writes that come in this never ends. Rate and log are limits that the
+operator has set, so they are kept, and a warning names them.
 
 Files are sent as they lie on the disk: they are verified where they are read back. A follower that
 finds one damaged says so, and then it is verified here, too: a leader whose own snapshot is damaged
@@ -30,6 +32,8 @@ from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads, Pl
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.frames import Ask, Chunk, Damaged, Offer, SnapshotMessage
 from folkmoot.core.snapshot.jobs import CheckArchive
+from folkmoot.core.snapshot.trace import SnapshotOvertaken
+from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 OFFER_S = 0.5
@@ -72,11 +76,13 @@ class SnapshotSender:
         storage: CompactionPort,
         reads: ArchiveReads,
         send: Callable[[NodeId, SnapshotMessage], None],
+        tell: Callable[[TraceEvent], None],
     ) -> None:
         self._raft = raft
         self._storage = storage
         self._reads = reads
         self._send = send
+        self._tell = tell
         self._sendings: dict[NodeId, Sending] = {}
         self._is_opening = False
         self._opened: ArchiveReader | None = None
@@ -171,6 +177,7 @@ class SnapshotSender:
         one = self._sendings.get(peer)
         if one is not None and one.reader.index < log_start:
             self._drop(peer)  # the log does not go on from there any more
+            self._tell(SnapshotOvertaken(peer, one.received_bytes, one.reader.size_bytes))
             one = None
         if one is None:
             reader = self._reader(log_start)

@@ -51,6 +51,23 @@ class SnapshotRefused(TraceEvent):
 
 
 @attrs.frozen
+class SnapshotOvertaken(TraceEvent):
+    """The log was trimmed beyond a snapshot that was being sent, so a newer one is sent."""
+
+    severity: ClassVar[str] = "warning"
+    member: NodeId
+    received_bytes: int
+    size_bytes: int
+
+    def __str__(self) -> str:
+        return (
+            f"member {self.member} had {self.received_bytes} of {self.size_bytes} bytes of the "
+            "snapshot when the log behind it was trimmed, and is sent a newer one. If this goes on "
+            "it never catches up: raise storage.transfer_bytes_per_s or storage.log_keep_bytes_max"
+        )
+
+
+@attrs.frozen
 class SnapshotTaken(TraceEvent):
     """This server serves from another server's snapshot now."""
 

@@ -110,7 +110,7 @@ def test_every_question_of_operators(identity: str) -> None:
     caller, backups = Caller(world, identity), world.members[1].replica.snapshots.backups
     names = {*ADMIN_OPERATIONS, *backups.operations}
     allowed = {
-        one for one in names if caller.ask(FrameType.ADMIN, 1, one, [identity] * 8)[1] != DENIED
+        one for one in names if caller.ask(FrameType.ADMIN, 1, one, [identity] * 9)[1] != DENIED
     }
     expected = {ANN: {"status", "history", "report_loss"}, "node/7": {"status", "history", "join"}}
     assert allowed == expected.get(identity, names)
@@ -123,9 +123,9 @@ def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> N
     world = cluster()
     assert Caller(world, "node/7").open()[0] == DENIED
     assert Caller(world, "node/7").ask(FrameType.READ, 1, "lease", 0, 0, [])[0] == DENIED
-    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [""] * 8)[1] == DENIED
+    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", [""] * 9)[1] == DENIED
     world.members.do([0, "set_rules", ["node/7", "", ["admin"], False]])
-    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", ["node/7"] * 8)[1] == DENIED
+    assert Caller(world, "node/7").ask(FrameType.ADMIN, 1, "join", ["node/7"] * 9)[1] == DENIED
 
 
 @pytest.mark.parametrize("what", ["question", "read"])

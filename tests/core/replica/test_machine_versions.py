@@ -8,6 +8,7 @@ import attrs
 import pytest
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import calls_of
 from folkmoot.core.raft import Configuration
 from folkmoot.core.replica.admission import admitted, doubts
@@ -184,6 +185,21 @@ def test_a_command_stays_in_force_until_no_member_has_it() -> None:
             _start_with(world, node_id, registry)
             world.run(3.0)
         assert world.leader.replica.raft.configuration.calls == after
+
+
+@pytest.mark.parametrize(
+    ("own", "why"),
+    [(OLD, "'add' of machine 'sum' is in force"), (Registry.of([]), "machine 'sum' is in force")],
+)
+def test_a_newcomer_that_lacks_a_command_in_force_is_not_taken_in(own: Registry, why: str) -> None:
+    """Reproduces a member that stopped at the first use of that command."""
+    world = Members(1, registry=NEW)
+    world.calls = calls_of(shapes_of(NEW.machines))
+    world.start()
+    world.join()
+    world.registries[1] = own
+    with pytest.raises(BadCommand, match=f"^{why}"):
+        world.join()
 
 
 def test_a_cluster_that_was_made_without_a_list_of_calls_gets_one() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
+from unittest import mock
 
 import attrs
 import pytest
@@ -16,8 +17,9 @@ from folkmoot.core.raft.messages import VoteRequest
 from folkmoot.core.replica.member_changes import GIVE_UP_S, TRANSFER_REST, MemberChanges
 from folkmoot.core.replica.member_frames import decode_consensus
 from folkmoot.core.replica.standing import SPOKEN_TO_S
-from folkmoot.core.replica.status import drain
+from folkmoot.core.replica.status import drain, status
 from folkmoot.core.types import NodeId
+from tests.core.known import known_by
 from tests.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
 
 
@@ -76,7 +78,7 @@ def test_a_newcomer_that_asks_again_is_the_same() -> None:
     newcomer = world.join()
     assert newcomer.identity is not None
     info = present(world).members[NodeId(2)]
-    answer = changes(world).join(world.now, info, REGISTRY.levels)
+    answer = changes(world).join(world.now, info, *known_by(REGISTRY))
     assert answer is not None
     assert answer["node_id"] == 2
     assert present(world).members.keys() == {1, 2}
@@ -238,6 +240,21 @@ def test_a_member_that_has_moved_is_followed() -> None:
     assert f"member {mover.node_id} is at elsewhere:1 now" in news(world)[-1]
 
 
+def test_a_server_that_has_moved_never_names_its_old_address() -> None:
+    """Reproduces `snapshot save`, sent by the only server to where that had been before."""
+    world = Members(1)
+    world.start()
+    world.elect().kill()
+    mover = world[1]
+    mover.where = {"peer_address": "elsewhere:1", "client_address": "there:1"}
+    mover.start()
+    with mock.patch.object(MemberChanges, "_follow_told", return_value=False):
+        world.elect()
+    assert present(world).members[NodeId(1)].client_address != "there:1"
+    said: Any = status(mover.replica, world.now)
+    assert said["leader_address"] == said["members"][0]["client_address"] == "there:1"
+
+
 def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
     """Reproduces a copied unit file that cut two members off."""
     world = cluster()
@@ -325,7 +342,7 @@ def test_an_address_that_nobody_can_reach_is_refused_before_it_is_in_the_log(add
     for peer, client in ((address, "c:1"), ("p:1", address)):
         info = MemberInfo(peer, client, b"a directory's id", is_new=True)
         with pytest.raises(BadCommand, match="address"):
-            changes(world).join(world.now, info, REGISTRY.levels)
+            changes(world).join(world.now, info, *known_by(REGISTRY))
 
 
 def test_a_new_leader_does_not_take_the_others_for_present_before_it_has_heard_them() -> None:
@@ -391,12 +408,12 @@ def test_an_id_is_told_only_once_it_is_committed() -> None:
     world = cluster()
     leader = world.leader
     info = MemberInfo("p9:1", "c9:1", b"a directory's id", is_new=True, will_vote=True)
-    assert leader.replica.member_changes.join(world.now, info, REGISTRY.levels) is None
+    assert leader.replica.member_changes.join(world.now, info, *known_by(REGISTRY)) is None
     for other in world.up:
         if other is not leader:
             other.kill()
     world.run(0.2)
-    assert leader.replica.member_changes.join(world.now, info, REGISTRY.levels) is None
+    assert leader.replica.member_changes.join(world.now, info, *known_by(REGISTRY)) is None
 
 
 def test_a_newcomer_that_no_member_speaks_to_stops() -> None:

@@ -75,12 +75,14 @@ class Leader:
         self.open: list[Archive] = []
         self.jobs: list[tuple[Job, Callable[[Any], None]]] = []
         self.sent: list[tuple[NodeId, SnapshotMessage]] = []
+        self.told: list[object] = []
         self.reads = ArchiveReads(cast("CompactionPort", self), 1 << 30)
         self.sender = SnapshotSender(
             cast("Raft", self.raft),
             cast("CompactionPort", self),
             self.reads,
             lambda peer, message: self.sent.append((peer, message)),
+            self.told.append,
         )
 
     def post(self, job: Job, then: Callable[[Any], None]) -> None:
@@ -152,6 +154,9 @@ def test_where_the_log_goes_on_from_it_no_more_the_snapshot_of_now_is_offered() 
     assert [one.id for one in leader.open] == [b"to 200"]
     assert leader.sent_to(TWO, Offer)[-1].log_start == 200
     assert leader.sender.oldest == 200
+    (warning,) = map(str, leader.told)
+    assert warning.startswith("member 2 had 0 of")
+    assert "raise storage.transfer_bytes_per_s" in warning
 
 
 def test_no_more_is_read_for_one_follower_than_the_bound() -> None:

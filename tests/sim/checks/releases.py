@@ -39,7 +39,10 @@ class OneVersionAtATime(Checker):
     def step(self, step: Step) -> None:
         version, index = step.multiplexer.levels.get("till", 1), step.batch.last_index
         if step.batch.flags & FLAG_CONFIGURATION:
-            self.members = {*from_batch(step.batch).members}
+            members, asked = from_batch(step.batch).members, self.world.newcomers.with_new_release
+            self.members = {*members}
+            # A newcomer has run its release when it asks, before it has an id.
+            self.upgraded |= {i for i, one in members.items() if one.directory_id in asked}
         if version < self.version:
             self.fail(f"the version falls to {version} at {index}")
         if version > self.version:

@@ -1,0 +1,11 @@
+"""What a server says that it knows when it asks to join."""
+
+from __future__ import annotations
+
+from folkmoot.core.levels import Calls, Levels, calls_of
+from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.resource_directory import shapes_of
+
+
+def known_by(registry: Registry) -> tuple[Levels, Calls]:
+    return registry.levels, calls_of(shapes_of(registry.machines))
