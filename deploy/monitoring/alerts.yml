@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "A resource of {{ $labels.job }} is broken."
           description: "`folkmoot ls` shows which."
+      - alert: FolkmootStatesDiffer
+        expr: max by (job) (folkmoot_resources_differing) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A resource of {{ $labels.job }} is not the same on all members."
+          description: "`folkmoot doctor` shows which, and where."
       - alert: FolkmootClockDrift
         expr: abs(folkmoot_time_seconds - timestamp(folkmoot_time_seconds)) > 2
         for: 10m

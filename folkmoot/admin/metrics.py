@@ -54,6 +54,7 @@ PLAIN = (
     ),
     Plain("resources", "resources", "Resources in the cluster."),
     Plain("resources_broken", "broken", "Resources whose machine has failed."),
+    Plain("resources_differing", "differing", "Resources that are not the same on another member."),
     Plain(
         "connections", "connections", "Clients connected to this server, with the one that asks."
     ),

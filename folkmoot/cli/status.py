@@ -216,6 +216,8 @@ def render(
     parts += [(f"{best[key]} {key}", "") for key in ("sessions", "resources") if best]
     if best.get("broken"):
         parts.append((f"{best['broken']} of them broken: {typed('folkmoot ls')}", "bold red"))
+    if any(one.status and one.status.get("differing") for one in view.members):
+        parts.append((f"states differ: {typed('folkmoot doctor')}", "bold red"))
     if commits_per_s is not None:
         parts.append((f"{commits_per_s:,.0f} commits/s", ""))
     line = Text(" · ").join(Text(text, style) for text, style in parts)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from folkmoot.views.members import ClusterView, MemberView
@@ -102,6 +102,20 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             yield State.WARNING, f"member {one.node_id} is cut off from the leader", advice
     if broken := view.best.get("broken"):
         yield State.WARNING, f"broken resources: {broken}", "`folkmoot ls` says which, and why."
+    yield from _differences(up)
+
+
+def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
+    """Yield each resource that is not the same on all members, with who differs from the most."""
+    found: dict[str, list[tuple[int, list[int]]]] = {}
+    for member in up:
+        for one in (member.status or {}).get("differing_resources", ()):
+            found.setdefault(one["name"], []).append((member.node_id, one["members"]))
+    for name, said in found.items():
+        node_id, others = max(said, key=lambda one: len(one[1]))
+        whom = f"member{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
+        advice = "Make its machine deterministic, and replace the member that is wrong."
+        yield State.CRITICAL, f"{name!r} is not the same on member {node_id} as on {whom}", advice
 
 
 def _is_cut_off(member: MemberView, view: ClusterView) -> bool:

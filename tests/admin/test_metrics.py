@@ -39,6 +39,7 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "SessionsLost": {"sessions_lost_total": ("50+0", "0+1")},
     "WatchersFallBehind": {"resyncs_total": ("50+0", "0+1")},
     "ResourceBroken": {"resources_broken": ("0+0", "1+0")},
+    "StatesDiffer": {"resources_differing": ("0+0", "1+0")},
     "ClockDrift": {"time_seconds": ("0.5+60", "0+59.9")},
 }
 """For each alert its series, while all is well and when not: the start, and a minute's step."""

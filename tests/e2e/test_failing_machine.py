@@ -87,9 +87,9 @@ class Servers:
 
 
 @contextlib.contextmanager
-def three(directory: Path) -> Iterator[Servers]:
+def three(directory: Path, mend: str = "") -> Iterator[Servers]:
     found = Servers(directory)
-    found.write()
+    found.write(mend)
     try:
         for node_id in (1, 2, 3):
             found.start(node_id)
@@ -133,4 +133,20 @@ def test_a_machine_that_fails_is_mended_while_the_cluster_serves(tmp_path: Path)
         assert row[-1].endswith("'add' raised ZeroDivisionError")
         assert run("resource", "delete", "total", "--url", servers.url).returncode == 0
         assert anyio.run(add, 0) == 0
+        assert servers.is_healthy()
+
+
+def test_a_machine_that_is_not_deterministic_is_found_out(tmp_path: Path) -> None:
+    async def add() -> None:
+        async with folkmoot.open(servers.url) as cluster:
+            await cluster.client.resource("total", "test.total").command("add", 5, timeout=10)
+
+    def is_told() -> bool:
+        anyio.run(add)
+        return "'total' is not the same on member" in run("doctor", "--url", servers.url).stdout
+
+    with three(tmp_path, "+ __import__('os').getpid()") as servers:
+        until(is_told, 60)
+        logs = [tmp_path / f"log-{node_id}" for node_id in (1, 2, 3)]
+        until(lambda: all("is not the same here and on member" in one.read_text() for one in logs))
         assert servers.is_healthy()

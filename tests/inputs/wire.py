@@ -77,6 +77,8 @@ def member_messages(data: bytes) -> None:
             member_frames.decode_shortage(SENDER, body)
         elif frame_type == member_frames.TRANSFER:
             member_frames.decode_transfer(body)
+        elif frame_type == member_frames.DIGESTS:
+            member_frames.decode_digests(body)
         elif is_snapshot(frame_type):
             found = decode_snapshot(frame_type, body)
             assert decode_snapshot(*split(encode_snapshot(found))[0]) == found

@@ -22,6 +22,7 @@ from folkmoot.core.replica.founding import Founding, Introduction, new_identity
 from folkmoot.core.replica.greeting import Greeting
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.member_changes import MemberChanges
+from folkmoot.core.replica.state_comparison import StateComparison
 from folkmoot.core.types import NodeId
 from tests.planted.registry import Hidden, plants
 from tests.sim import member, strangers
@@ -222,3 +223,13 @@ def moved_servers_not_written_down(self: MemberChanges, now: float) -> bool:
 )
 def version_raised_once_the_leader_knows_it(self: MemberTypes, own: Levels) -> Levels:
     return own
+
+
+@plants(
+    StateComparison,
+    "take",
+    test="test_bug_j8_a_value_that_has_changed_on_one_server_is_noticed",
+    hidden=Hidden.NOT_PROVOKED,
+)
+def states_never_compared(self: StateComparison) -> None:
+    pass

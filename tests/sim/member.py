@@ -22,6 +22,7 @@ from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.founding import new_identity
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.state_comparison import StatesDiffer
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports
@@ -31,7 +32,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.core.known import known_by
-from tests.sim.checks import Checks
+from tests.sim.checks import Checks, Violation
 from tests.sim.disk import SimDisk
 from tests.sim.fragile import Fragile, mend, mended
 from tests.sim.links import Connection, PeerLink, ServerLink
@@ -297,6 +298,8 @@ class Member:
             self.world.trace.count("snapshots installed")
             self._count_restored()
             self.checks.went_over(self)
+        elif isinstance(event, StatesDiffer):
+            raise Violation(f"server {self.name} raises the alarm: {event}")
         elif isinstance(event, SnapshotOvertaken):
             self.world.trace.count("transfers overtaken by the log")
             if self.world.is_healing:  # the operator does what the warning says

@@ -14,6 +14,7 @@ from typing import Any
 from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.replica.member_frames import (
+    DIGESTS,
     FORWARD,
     INFO,
     SHORTAGE,
@@ -30,7 +31,7 @@ from tests.sim.scheduler import Scheduler
 from tests.tables import TABLES
 
 _CHUNK = 1024
-_OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer"}
+_OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer", DIGESTS: "digests"}
 
 SOMETIMES = (
     "elections",

@@ -31,6 +31,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.replica.admission import marked
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.status import UNNAMED
 from folkmoot.core.state.authorizer import denied
 from folkmoot.core.state.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
 from folkmoot.core.state.policy_commands import token_id
@@ -256,13 +257,14 @@ class Gatekeeper:
         identity, state = connection.identity, self._replica.multiplexer
         is_admin = self.policy.allows(identity, "admin") and not identity.startswith(NODE)
         if is_admin:
-            return status | {"broken_resources": []} if self.must_catch_up(connection) else status
+            return {**status, **UNNAMED} if self.must_catch_up(connection) else status
         return status | {
             "sessions": len(state.sessions.by_identity.get(identity, ())),
             "resources": state.directory.quotas.created[identity],
             "storage": status["storage"] | {"directory": ""},
             "broken": 0,
-            "broken_resources": [],
+            "differing": 0,
+            **UNNAMED,
         }
 
 

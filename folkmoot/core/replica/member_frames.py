@@ -11,6 +11,7 @@ Pure: no I/O, no clock, no randomness.
 
     INFO       what a member says of itself has changed (core/replica/greeting.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
+    DIGESTS    of some resources at an entry, to compare (core/replica/state_comparison.py)
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.
@@ -19,7 +20,7 @@ numbers.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from folkmoot.core.batch import GROUP_ENTRIES_MAX, GROUP_HEADER, Group, Kind
 from folkmoot.core.client_frames import (
@@ -41,6 +42,13 @@ FORWARD = 64
 SHORTAGE = 65
 INFO = 80
 TRANSFER = 81
+DIGESTS = 82
+DIGESTS_MAX = 64
+"""Resources in one frame."""
+Digests = Mapping[int, tuple[int, bytes]]
+"""By resource: a checksum of its machine's version and commands, and the digest of its state."""
+_INDEX = struct.Struct("<Q")
+_DIGEST = struct.Struct("<QI8s")
 _TRANSFER = struct.Struct("<QQ")
 _CONSENSUS = 32
 _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
@@ -150,6 +158,23 @@ def decode_transfer(body: bytes) -> tuple[int, int]:
     if len(body) != _TRANSFER.size:
         raise RemoteProtocolError(f"TRANSFER: {len(body)} bytes, {_TRANSFER.size} are needed")
     return _TRANSFER.unpack(body)
+
+
+def encode_digests(index: int, digests: Digests) -> bytes:
+    """One frame with the digests that resources had at an entry."""
+    rows = [_DIGEST.pack(resource_id, *one) for resource_id, one in digests.items()]
+    return encode_frame(DIGESTS, b"".join([_INDEX.pack(index), *rows]))
+
+
+def decode_digests(body: bytes) -> tuple[int, Digests]:
+    """The entry and the digests. Raises RemoteProtocolError, only that."""
+    count, rest = divmod(len(body) - _INDEX.size, _DIGEST.size)
+    if rest or not 0 <= count <= DIGESTS_MAX:
+        raise RemoteProtocolError(
+            f"DIGESTS: {len(body)} bytes are no entry with up to {DIGESTS_MAX} digests"
+        )
+    rows = _DIGEST.iter_unpack(body[_INDEX.size :])
+    return _INDEX.unpack_from(body)[0], {i: (code, digest) for i, code, digest in rows}
 
 
 def encode_shortage(term: int, shortage: Shortage | None) -> bytes:

@@ -39,11 +39,13 @@ from folkmoot.core.replica.greeting import Greeting
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.member_changes import MemberChanges
 from folkmoot.core.replica.member_frames import (
+    DIGESTS,
     FORWARD,
     INFO,
     SHORTAGE,
     TRANSFER,
     decode_consensus,
+    decode_digests,
     decode_forward,
     decode_shortage,
     decode_transfer,
@@ -54,6 +56,7 @@ from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, Outstand
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.state_comparison import StateComparison
 from folkmoot.core.replica.status import transfer_requested
 from folkmoot.core.replica.storage_full import Reserves
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
@@ -159,6 +162,7 @@ class Replica:
         """Bytes of memory that this process may still take; None: unknown."""
         known = multiplexer.known_faults
         self.findings = Findings(config.node_id, retry_s, multiplexer.index, known)
+        self.comparison = StateComparison(self)
         self.compacting = CompactionPolicy(kept, raft, multiplexer, storage)
         self.snapshots = Snapshots(
             raft, self.compacting, storage, kept.transfer_bytes_per_s, self.post, self._trace
@@ -218,6 +222,8 @@ class Replica:
             self.greeting.heard_info(sender, body)
         elif frame_type == TRANSFER:
             transfer_requested(self, now, *decode_transfer(body))
+        elif frame_type == DIGESTS:
+            self.comparison.heard(sender, *decode_digests(body))
         elif is_snapshot(frame_type):
             self.snapshots.heard(sender, frame_type, body, now)
         else:
@@ -426,6 +432,8 @@ class Replica:
                 if 2 * len(batch.data) >= BATCH_BYTES_MIN:  # the time of a small one says nothing
                     self.outstanding.pace(len(batch.data), applied_at - began)
                 self._tell(applied, applied_at)
+                if batch.log_time >= self.comparison.due_at:
+                    self.comparison.take()
                 if compacting.applied(len(batch.data)):
                     upkeep.is_compacting = True
                     upkeep.look()

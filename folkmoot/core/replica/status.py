@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hmac
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Annotated, Any
@@ -42,7 +42,9 @@ COUNTED_MAX = 10_000
 """Resources that a report counts by type."""
 REPORT_WORK = 1000
 BROKEN_MAX = 20
-"""Broken resources in a status."""
+"""Broken resources in a status, and differing ones."""
+UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
+"""What takes the place of the parts of a status that name resources."""
 
 
 @for_anybody
@@ -50,7 +52,7 @@ def status(replica: Replica, now: float) -> dict[str, object]:
     """This server's view of the cluster and of itself. Times in seconds, sizes in bytes."""
     raft, multiplexer = replica.raft, replica.multiplexer
     leader, leader_address = replica.leader_fields()
-    snapshots = replica.snapshots.status()
+    snapshots, differing = replica.snapshots.status(), replica.comparison.differing()
     return {
         "node_id": replica.node_id,
         "version": replica.version,
@@ -77,6 +79,8 @@ def status(replica: Replica, now: float) -> dict[str, object]:
         "resources": len(multiplexer.directory.resources),
         "broken": len(multiplexer.directory.broken),
         "broken_resources": _broken(replica),
+        "differing": len(differing),
+        "differing_resources": _differing(replica, differing),
         "connections": len(replica.clients.connections),
         "connections_max": replica.connections_max,
         "backups": len(replica.snapshots.backups),
@@ -98,7 +102,7 @@ def metrics(replica: Replica, now: float) -> dict[str, object]:
     found: dict[str, Any] = status(replica, now)
     return found | {
         "storage": found["storage"] | {"directory": ""},
-        "broken_resources": [],
+        **UNNAMED,
         "has_leader": replica.raft.leader is not None,
         "is_leader": replica.raft.leader == replica.node_id,
         "sessions_lost": replica.counts.sessions_lost,
@@ -134,6 +138,13 @@ def _broken(replica: Replica) -> list[dict[str, object]]:
         {"name": one.name, "type": one.type_name, "id": one.id, "why": str(one.fault)}
         for one in islice(replica.multiplexer.directory.broken.values(), BROKEN_MAX)
     ]
+
+
+def _differing(replica: Replica, found: Mapping[int, object]) -> list[dict[str, object]]:
+    """The first resources that are not the same on other members, and on which."""
+    resources = replica.multiplexer.directory.resources
+    first = sorted(found)[:BROKEN_MAX]
+    return [{"name": resources[i].name, "id": i, "members": found[i]} for i in first]
 
 
 def _members(replica: Replica, sending: Mapping[int, object]) -> list[dict[str, object]]:

@@ -9,6 +9,7 @@ import pytest
 from folkmoot.core.batch import Group, Kind
 from folkmoot.core.client_frames import FrameType, encode
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
+from folkmoot.core.replica.state_comparison import ROUND_MS
 from tests.core.members import Members, Wired
 from tests.core.replica.test_client_turns import ADD, Client
 from tests.core.replica.test_forwarding import follower_with_clients
@@ -79,8 +80,7 @@ def test_bug_h4_a_lagging_server_waits_for_the_revision_that_a_watch_names() -> 
     assert values_read(watcher) == [1]
 
 
-def test_bug_j8_a_changed_value_shows_in_the_digest_but_servers_do_not_compare() -> None:
-    """Tests and the simulator rely on the digest. That servers go on is a documented limit."""
+def test_bug_j8_a_value_that_has_changed_on_one_server_is_noticed() -> None:
     world, follower, _ = follower_with_clients(0)
     world.open()
     world.do([["sum", "scratch", 1, {}], "add", [1]])
@@ -88,9 +88,12 @@ def test_bug_j8_a_changed_value_shows_in_the_digest_but_servers_do_not_compare()
     damaged = world[follower].replica.multiplexer
     resource: Any = damaged.directory.named("sum")
     resource.machine.total += 1
-    world.run(10.0)
-    assert damaged.index == world.leader.replica.multiplexer.index
-    assert damaged.digest() != world.leader.replica.multiplexer.digest()
+    world.run(ROUND_MS / 1000)
+    world.open()
+    world.run(1.0)
+    others = sorted(world.members.keys() - {follower})
+    assert world[follower].replica.comparison.differing() == {resource.id: others}
+    assert world.leader.replica.comparison.differing() == {resource.id: [follower]}
 
 
 def test_bug_k5_a_follower_does_not_pass_on_what_was_forwarded_to_it() -> None:
