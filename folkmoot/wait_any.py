@@ -17,8 +17,15 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
-from folkmoot.core.choice import CHOICE, NUMBER_BITS
-from folkmoot.core.errors import GrantLost, NotHeld, OperationTimeout, UsageError, WouldBlock
+from folkmoot.core.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
+from folkmoot.core.errors import (
+    GrantLost,
+    LimitExceeded,
+    NotHeld,
+    OperationTimeout,
+    UsageError,
+    WouldBlock,
+)
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives._guarded_grant import Grant, Insistent
@@ -128,6 +135,12 @@ async def wait_any(
     if not ways:
         raise UsageError("wait_any(): there is nothing to wait for")
     _check_apart(ways)
+    if client.open_choices >= CHOICES_MAX:
+        raise LimitExceeded(
+            f"wait_any(): {CHOICES_MAX} calls of this cluster object are waiting already, the "
+            "limit: let fewer tasks wait at a time, or open another one"
+        )
+    client.open_choices += 1
     choice = next(client.numbers)
     who, chosen = ON_BEHALF_OF.set(caller()), CHOICE.set(choice << NUMBER_BITS)
     race = _Race([way.wait for way in ways], timeout, left=len(ways))
@@ -139,6 +152,7 @@ async def wait_any(
             await _put_back(race.first[1])
         raise
     finally:
+        client.open_choices -= 1
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
         Insistent(client.directory, Directory.choice_over, choice).issue()

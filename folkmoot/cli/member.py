@@ -295,17 +295,26 @@ async def _until(
                     news = [text for _, about, text in state["news"] if about == seen]
                     said = "has left" if is_left else "was changed by somebody else meanwhile"
                     raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
-            text = f"member {found['node_id']}: {found['state']}" if found else ""
-            text = text or (f"member {seen} leaves" if seen or entry else "it has not come")
+            text = f"member {seen} leaves" if seen or entry else "waiting for the new server"
+            if found:
+                is_starting = found["joining"] and found["term"] is None
+                text = f"member {seen}: {'does not answer yet' if is_starting else found['state']}"
         if text != said:
             options.notice(text)
             said = text
         await anyio.sleep(POLL_S)
 
 
-async def joined(options: Options, peer_address: str) -> int:
-    """Wait until the server at an address has a vote; return its node id."""
-    view = await _until(options, lambda row: row["peer_address"] == peer_address, _votes)
+async def joined(options: Options, peer_address: str, check: Callable[[], None]) -> int:
+    """Wait until the server at an address has a vote; return its node id. `check` raises where
+    that is in vain.
+    """
+
+    def is_done(found: Row | None) -> bool:
+        check()
+        return _votes(found)
+
+    view = await _until(options, lambda row: row["peer_address"] == peer_address, is_done)
     return next(one.node_id for one in view.members if one.peer_address == peer_address)
 
 

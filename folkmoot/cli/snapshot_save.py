@@ -28,6 +28,7 @@ from folkmoot.cli.offline import replayed, stopped_member
 from folkmoot.cli.progress_bar import progress
 from folkmoot.cli.server_questions import Conversation, conversation
 from folkmoot.core.errors import (
+    ConnectionLost,
     NoLeader,
     RemoteProtocolError,
     StorageFull,
@@ -46,6 +47,7 @@ from folkmoot.url import addresses_of
 if TYPE_CHECKING:
     from folkmoot.cli.options import Options
     from folkmoot.core.state.machine import Machine
+    from folkmoot.views.members import ClusterView, MemberView
 
 POLL_S = 0.05
 SAY_AFTER_S = 2.0
@@ -84,7 +86,7 @@ class Saved:
             "term": table.point.term,
             "epoch": table.epoch,
             "cluster_id": table.cluster_id.hex(),
-            "size_bytes": table.size_bytes,
+            "size_bytes": self.file.stat().st_size,
             "resources": len(self.found.resources),
             "entries": sum(one.entries for one in self.found.resources.values()),
             "sessions": self.found.sessions,
@@ -188,10 +190,7 @@ async def save_online(
 ) -> Saved:
     """Save from the leader."""
     with target(path, force=force, encrypt_for=encrypt_for) as file:
-        view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
-        leader = view.leader
-        if leader is None:
-            raise NoLeader(f"{view.up} of {len(view.members)} members answer, and none leads")
+        view, leader = await _leader(options)
         async with conversation(leader.client_address, timeout_s=options.timeout) as talk:
             writer = _begin(file, talk, await _prepared(options, talk))
             with progress(options, "saving", writer.table.size_bytes) as bar:
@@ -203,6 +202,24 @@ async def save_online(
         cluster = view.best.get("cluster")
         file.finish(writer, f"{_who()}, from node {leader.node_id} of cluster {cluster!r}", found)
     return Saved(path, writer, found, file.public)
+
+
+async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
+    """Wait for a member that leads: the cluster may be starting, or electing."""
+    ends_at, is_said = anyio.current_time() + options.timeout, False
+    while True:
+        try:
+            view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+            if view.leader is not None:
+                return view, view.leader
+            raise NoLeader(f"{view.up} of {len(view.members)} members answer, and none leads")
+        except (ConnectionLost, NoLeader) as error:
+            if anyio.current_time() >= ends_at:
+                raise
+            if not is_said:
+                options.notice(f"waiting for the cluster: {error}")
+            is_said = True
+        await anyio.sleep(POLL_S)
 
 
 def _begin(file: SaveTarget, talk: Conversation, ready: dict[str, Any]) -> BackupWriter:

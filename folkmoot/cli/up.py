@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import click
 
 from folkmoot.cli.argument_types import Whole
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.exits import CannotStart, ExitCode
 from folkmoot.cli.invocation import typed
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliCommand, Options
@@ -120,8 +120,13 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
     with newcomer(addresses_of(options.url), machines, tls) as server:
         server.start()
         address = server.member.client_address
+
+        def check_running() -> None:
+            if not server.running:
+                raise CannotStart(server.last_words())
+
         try:
-            node_id = await joined(options, server.member.peer_address)
+            node_id = await joined(options, server.member.peer_address, check_running)
             options.out.line(f"node {node_id} at {address} is a member; Ctrl-C has it leave")
             while server.running:  # noqa: ASYNC110 - a process, which tells nobody
                 await anyio.sleep(WATCH_INTERVAL_S)

@@ -20,7 +20,9 @@ from contextvars import ContextVar
 NUMBER_BITS = 32
 """Of a request; the choice stands above them. 0: it is none of several."""
 CHOICES_MAX = 1000
-"""So many choices are remembered of a session, those that were made last."""
+"""So many choices are remembered of a session, those that were made last. So a client has no
+more open at a time.
+"""
 CHOICE: ContextVar[int] = ContextVar("folkmoot_choice", default=0)
 """The choice, shifted, that the running task's next requests belong to."""
 

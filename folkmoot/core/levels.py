@@ -17,9 +17,10 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
     program level   what it brought
     1               everything up to 0.2.0 (entries of 0.1.0: `EntryContext.is_first_release`)
 
-A machine may also gain a command, or a parameter, in the same version. So beside the levels the
-configuration lists the CALLS that all members have, each as a checksum. They change nothing of what
-an entry does, only which commands are let into the log (core/replica/machine_versions.py).
+A machine may also gain a command, a parameter or a setting in the same version. So beside the
+levels the configuration lists the CALLS that all members have, each as a checksum. They change
+nothing of what an entry does, only which commands are let into the log
+(core/replica/machine_versions.py).
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ PROGRAM_LEVEL = 1
 
 Levels = Mapping[str, int]
 Shapes = Mapping[str, Mapping[str, Sequence[Any]]]
-"""How commands are called, by type and name: see `Operation.shape`."""
+"""How commands are called, by type and name: see `Operation.shape`. A setting counts as a command
+with one argument, whose name begins with SETTING.
+"""
+SETTING = "setting "
 Calls = Mapping[str, bytes]
 """By type, the checksums of all ways to call its commands, sorted and joined."""
 _CHECKSUM_BYTES = 4
@@ -52,9 +56,12 @@ def higher(present: Levels, known: Levels) -> dict[str, int]:
 
 
 def lacking(levels: Levels, known: Levels) -> str:
-    """Say what of the levels in force a program does not know; empty if it knows all."""
+    """Say what of the levels in force a program does not know; empty if it knows all.
+
+    A machine that it lacks altogether cannot do anything the old way: it may have been dropped.
+    """
     for name, level in sorted(levels.items()):
-        own = known.get(name, 0)
+        own = known.get(name, level if name else 0)
         if own < level:
             what = f"version {level} of machine {name!r}" if name else f"feature level {level}"
             return f"{what} is in force, and {own or 'none'} is known here"

@@ -220,6 +220,31 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     assert made.rows == [[f"{directory}-new", str(directory)]]
 
 
+def test_up_add_says_why_its_server_does_not_start(operator: Operator) -> None:
+    """Reproduces a command that waited for ever for a server that had been refused."""
+    operator.machines.start(1, "--machine", "tests.upgrade.old_data:Tally")
+    operator.does("set", "users", "ann", "1")
+    url = f"folkmoot://{operator.machines.client[1]}"
+    command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    assert done.returncode == ExitCode.CANNOT_START
+    assert "is in force, and is not known here" in done.stderr
+
+
+def test_a_backup_waits_for_a_cluster_that_is_starting(operator: Operator, tmp_path: Path) -> None:
+    url, file = f"folkmoot://{operator.machines.client[1]}", tmp_path / "backup.fm"
+    command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "--timeout", "30"]
+    command += ["snapshot", "save", str(file)]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True) as process:
+        assert process.stderr is not None
+        assert "waiting for the cluster" in process.stderr.readline()
+        operator.machines.start(1)
+        said, errors = process.communicate(timeout=40)
+    assert process.returncode == 0, errors
+    assert int(said.split()[-1]) == file.stat().st_size
+
+
 def test_up_add_is_one_more_member_until_it_is_interrupted(operator: Operator) -> None:
     operator.begin()
     url = f"folkmoot://{operator.machines.client[1]}"

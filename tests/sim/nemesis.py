@@ -181,7 +181,7 @@ class Nemesis:
                     member.raft.transfer_leadership(target, member.local_now())
                 except FolkmootError:
                     return
-                self.world.trace.add("transfer", member.name, int(target or 0))
+                self.world.trace.add("transfer", member.name, str(target or "anybody"))
                 member.wake()
                 return
 

@@ -74,8 +74,11 @@ class Network:
         return (sender, receiver) not in self._blocked
 
     def blocked_from(self, name: str) -> list[str]:
-        """The ways from and to somebody that are blocked, for people."""
-        return [f"{way[0]}→{way[1]}" for way in sorted(self._blocked) if name in way]
+        """Whom somebody cannot reach (→), cannot hear (←), or neither (↔), for people."""
+        out = {to for sender, to in self._blocked if sender == name}
+        back = {sender for sender, to in self._blocked if to == name}
+        arrows = {"↔": out & back, "→": out - back, "←": back - out}
+        return [arrow + ",".join(sorted(names)) for arrow, names in arrows.items() if names]
 
     def block(self, ways: Iterable[Way]) -> int:
         """Block these ways; return the number to `unblock` by."""

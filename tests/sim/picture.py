@@ -21,7 +21,7 @@ from tests.sim.member import Member
 from tests.sim.network import Passage
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, Simulation
-from tests.sim.trace import show_frames
+from tests.sim.trace import in_words, show_frames
 
 Item = dict[str, Any]
 """One thing in the picture: `shape`, `kind` (its colour), `lane`, `from`, `to`, `text`."""
@@ -53,7 +53,7 @@ class Onlooker(Checker):
         found |= {(one.name, "state"): _state_of_client(one) for one in world.clients.values()}
         for lane, _ in list(found):
             if ways := world.network.blocked_from(lane):
-                found[lane, "blocked"] = "blocked", f"blocked: {', '.join(ways)}"
+                found[lane, "blocked"] = "blocked", f"blocked: {' '.join(ways)}"
         for key, span in list(self._spans.items()):
             span["to"] = world.scheduler.now
             if found.get(key) != (span["kind"], span["text"]):
@@ -128,8 +128,7 @@ def _message(passage: Passage) -> Item:
 def _marks(world: Simulation) -> Iterator[Item]:
     for at_s, what, *fields in world.trace.tail:
         if what in MARKS:
-            details = " ".join(map(str, fields[1:])).strip()
-            yield _item("mark", MARKS[what], fields[0], at_s, f"{what}: {details}".rstrip(": "))
+            yield _item("mark", MARKS[what], fields[0], at_s, in_words(what, fields[1:]))
 
 
 def observe(options: Options) -> dict[str, Any]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections import deque
+from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
@@ -32,6 +33,18 @@ from tests.tables import TABLES
 
 _CHUNK = 1024
 _OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer", DIGESTS: "digests"}
+_IN_WORDS = {
+    "start": "starts: life {}, term {}, log from {}, compacted to {}, last entry {}",
+    "synced": "synced: write {}, up to entry {}",
+    "break": "links break",
+    "transfer": "hand over: to {}",
+    "slow disk": "slow disk: {} s more for a sync",
+    "full disk": "full disk: {} bytes are free",
+    "fault": "fault at start or stop: {}",
+    "members": "new members: voters {}, learners {}",
+    "snapshot taken": "snapshot taken: up to entry {}",
+}
+"""Records whose fields do not speak for themselves."""
 
 SOMETIMES = (
     "elections",
@@ -209,7 +222,16 @@ def _line(record: tuple[Any, ...]) -> str:
     if rest and type(rest[-1]) is bytes:
         sender, receiver, data = rest
         return f"{now:10.6f}  {sender} -> {receiver}  {what}: {show_frames(data)}"
+    if what in _IN_WORDS:
+        return f"{now:10.6f}  {rest[0]}: {in_words(what, rest[1:])}"
     return f"{now:10.6f}  {what} " + " ".join(map(str, rest))
+
+
+def in_words(what: str, fields: Sequence[object]) -> str:
+    """Say what has happened to somebody; `fields` are those of the record behind the name."""
+    if what in _IN_WORDS:
+        return _IN_WORDS[what].format(*fields)
+    return f"{what}: {' '.join(map(str, fields))}".rstrip(": ")
 
 
 def show_frames(data: bytes) -> str:

@@ -11,6 +11,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.choice import CHOICES_MAX
 from folkmoot.testing import Simulation, simulate
 
 LICENCES = ("a", "b", "c")
@@ -196,5 +197,22 @@ def test_no_job_is_lost_where_another_of_several_fails(delay: float) -> None:
                     got.append(await cluster.wait_any(jobs.get, lock))
             await anyio.sleep(1)
             assert len(got) + await other.queue("jobs").size() == 1
+
+    run(program)
+
+
+def test_no_more_calls_wait_than_the_servers_remember() -> None:
+    """Reproduces locks that were granted to those who had got the latch."""
+
+    async def program(cluster: folkmoot.Cluster) -> None:
+        stop = cluster.latch("stop", count=1)
+        async with anyio.create_task_group() as tasks:
+            for _ in range(CHOICES_MAX):
+                tasks.start_soon(cluster.wait_any, stop)
+            await anyio.sleep(1)
+            with pytest.raises(folkmoot.LimitExceeded, match="1000 calls"):
+                await cluster.wait_any(stop, timeout=1)
+            await stop.count_down()
+        assert (await cluster.wait_any(stop))[0] == 0
 
     run(program)

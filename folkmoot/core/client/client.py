@@ -118,6 +118,8 @@ class Client:
         )
         self.numbers = itertools.count(1)
         """Names for what proxies ask of machines, each used once."""
+        self.open_choices = 0
+        """Calls of `wait_any` that are under way."""
         self._dropped: deque[Target] = deque()
         self._guards: dict[Guard, None] = {}
         self.guarding: dict[object, list[Guard]] = {}

@@ -207,9 +207,11 @@ def _check_made(
     if found is None or found.type_name != type_name:
         members.check(type_name, version)
         directory.types.check_machine(type_name, config)
+        members.check_settings(type_name, config)
         return
     if (config or found.config) and pack(found.config) != pack(config):  # packed, as True == 1
         directory.types.check_machine(type_name, config)
+        members.check_settings(type_name, config)
     if found.version < version:
         try:
             members.check(type_name, version)

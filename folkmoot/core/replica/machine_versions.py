@@ -24,7 +24,17 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from folkmoot.core.errors import BadCommand
-from folkmoot.core.levels import Calls, Levels, Shapes, calls_of, checksums, forms, joined, level_of
+from folkmoot.core.levels import (
+    SETTING,
+    Calls,
+    Levels,
+    Shapes,
+    calls_of,
+    checksums,
+    forms,
+    joined,
+    level_of,
+)
 from folkmoot.core.raft import Configuration
 from folkmoot.core.state.signature import Operation
 from folkmoot.core.types import NodeId
@@ -171,6 +181,13 @@ class MemberTypes:
                 self.check(type_name, 1)  # where all of it is missing, that says more
             what = f"this call of {command.name!r} of resource type {type_name!r}"
             raise self._refusal(node_id, what)
+
+    def check_settings(self, type_name: str, config: Mapping[str, object]) -> None:
+        """Raise BadCommand where a member may not have a setting: it could not make the machine."""
+        for name in config:
+            node_id = self.differing.get((type_name, SETTING + name, 1))
+            if node_id is not None:
+                raise self._refusal(node_id, f"setting {name!r} of resource type {type_name!r}")
 
     def _refusal(self, node_id: NodeId, what: str) -> BadCommand:
         how = "does not know" if node_id in self._linked else "is away, and may not know"

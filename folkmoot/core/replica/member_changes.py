@@ -377,6 +377,11 @@ class MemberChanges:
         present = self._known(node_id)
         if replaces:
             self._check_place(replaces)
+            # Else two could wait for each other's place, or one for its own, and neither go.
+            if replaces == node_id or present.members[NodeId(replaces)].replaces:
+                raise BadCommand(
+                    f"member {replaces} is to take a place itself: name another one to be replaced"
+                )
         if node_id not in present.learners:
             raise BadCommand(f"member {node_id} votes already")
         info = attrs.evolve(present.members[NodeId(node_id)], will_vote=True, replaces=replaces)

@@ -36,6 +36,7 @@ from folkmoot.core.errors import (
     StorageFull,
 )
 from folkmoot.core.fault_record import Fault
+from folkmoot.core.levels import SETTING
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state.authorizer import Authorizer
@@ -771,9 +772,10 @@ def _row(resource: Resource) -> Row:
 
 
 def shapes_of(machines: Mapping[str, type[Machine]]) -> dict[str, dict[str, _Plain]]:
-    """Say how the commands of these types are called, and those of the directory."""
+    """Say how the commands of these types are called, those of the directory, and settings."""
     kinds: dict[str, type[Machine]] = {**machines, Directory.type_name: Directory}
     return {
         type_name: {name: command.shape() for name, command in kind.commands.items()}
+        | {SETTING + name: [1, str(rule)] for name, rule in kind.settings.items()}
         for type_name, kind in kinds.items()
     }

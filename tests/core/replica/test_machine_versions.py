@@ -111,6 +111,10 @@ class Other(Sum):
     type_name = "other"
 
 
+class Capped(Sum):
+    configuration = {"cap": int}  # noqa: RUF012 - as users write it
+
+
 class Second(Sum):
     type_version = 2
 
@@ -141,8 +145,10 @@ def _is_taken(world: Members, node_id: int, operation: list[Any]) -> bool:
         (NEW, [SUM, "add", [[1], 2]]),
         (Registry.of([Sum, Other]), [named("o", "other"), "add", [[1]]]),
         (Registry.of([Second]), [["s", "sum", 2, {}], "add", [[1]]]),
+        (Registry.of([Capped]), [["s", "sum", 1, {"cap": 5}], "add", [[1]]]),
+        (Registry.of([Capped]), [0, "open", ["s", "sum", 1, {"cap": 5}]]),
     ],
-    ids=["command", "parameter", "type", "version"],
+    ids=["command", "parameter", "type", "version", "setting", "setting in open"],
 )
 def test_what_is_new_is_taken_once_the_log_says_that_all_have_it(
     new: Registry, operation: list[Any]
@@ -200,6 +206,18 @@ def test_a_newcomer_that_lacks_a_command_in_force_is_not_taken_in(own: Registry,
     world.registries[1] = own
     with pytest.raises(BadCommand, match=f"^{why}"):
         world.join()
+
+
+def test_a_machine_that_was_never_used_is_dropped_whatever_its_version() -> None:
+    """Reproduces servers that did not start, as its version stayed in force for good."""
+    world = _founded_with_the_old(3)
+    for registry in Registry.of([Second]), Registry.of([]):
+        for node_id in (1, 2, 3):
+            _start_with(world, node_id, registry)
+            world.run(3.0)
+    assert world.leader.replica.raft.configuration.levels == {"sum": 2}
+    newcomer = world.join()
+    world.until(lambda: newcomer.node_id in world.leader.replica.raft.configuration.voters)
 
 
 def test_a_cluster_that_was_made_without_a_list_of_calls_gets_one() -> None:

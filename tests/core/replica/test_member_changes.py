@@ -388,6 +388,21 @@ def test_a_member_is_replaced_by_one_other() -> None:
         world.join(replaces=lost)
 
 
+def test_no_learner_takes_its_own_place_nor_two_each_others() -> None:
+    """Reproduces a leader that wrote the same configuration again and again."""
+    world = cluster()
+    one, other = (world.join(votes=False).node_id for _ in range(2))
+    world.run(2)
+    world[one].kill()
+    world.run(2)
+    with pytest.raises(BadCommand, match=f"member {one} is to take a place itself"):
+        changes(world).promote(world.now, one, present(world).index, one)
+    world.until(lambda: changes(world).promote(world.now, one, present(world).index, other))
+    world.run(1)
+    with pytest.raises(BadCommand, match=f"member {one} is to take a place itself"):
+        changes(world).promote(world.now, other, present(world).index, one)
+
+
 def test_a_drained_server_of_the_highest_priority_does_not_lead_again() -> None:
     """Leadership went back and forth every few seconds."""
     world = cluster()
