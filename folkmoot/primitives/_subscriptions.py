@@ -241,6 +241,11 @@ class Subscriptions:
         own = self._own.get(subscriber)
         return 0 if own is None else len(own.owners)
 
+    @property
+    def snapshot_bytes(self) -> int:
+        """As many bytes of items as take as long to read as all filters."""
+        return 500 * self._count
+
     def snapshot(self) -> object:
         """Return all of it as plain data: [subscriber, [kind, text, owner], ...], rising.
 

@@ -135,6 +135,11 @@ class MapMachine(SubscribedMachine):
         """What its keys and values take."""
         return self._size_bytes + ITEM_BYTES * len(self._values)
 
+    @property
+    def snapshot_bytes(self) -> int:
+        """Items and filters."""
+        return self.stored_bytes + self._subscriptions.snapshot_bytes
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the keys that the commands look at."""
         for name, args in commands:

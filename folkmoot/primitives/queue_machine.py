@@ -338,6 +338,11 @@ class QueueMachine(Machine):
         """What its items take, the dead ones too."""
         return self._size_bytes + ITEM_BYTES * len(self._items)
 
+    @property
+    def snapshot_bytes(self) -> int:
+        """Items; the rest is in its record, which each compaction reads."""
+        return self.stored_bytes
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the items that are acknowledged, and count the others."""
         for name, args in commands:

@@ -297,6 +297,11 @@ class TopicMachine(SubscribedMachine):
         count = len(self._messages) + 5 * len(self._cursors)
         return self._messages.size_bytes + ITEM_BYTES * count
 
+    @property
+    def snapshot_bytes(self) -> int:
+        """Items and filters."""
+        return self.stored_bytes + self._subscriptions.snapshot_bytes
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the newest revision, and the cursors that are moved."""
         empty._messages.restore(self._messages.head, self._messages.head)

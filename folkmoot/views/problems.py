@@ -107,12 +107,16 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
 
 def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
     """Yield each resource that is not the same on all members, with who differs from the most."""
-    found: dict[str, list[tuple[int, list[int]]]] = {}
+    found: dict[str, dict[int, set[int]]] = {}
     for member in up:
         for one in (member.status or {}).get("differing_resources", ()):
-            found.setdefault(one["name"], []).append((member.node_id, one["members"]))
-    for name, said in found.items():
-        node_id, others = max(said, key=lambda one: len(one[1]))
+            pairs = found.setdefault(one["name"], {})
+            for other in one["members"]:  # it may be down, or lack the resource
+                pairs.setdefault(other, set()).add(member.node_id)
+                pairs.setdefault(member.node_id, set()).add(other)
+    for name, pairs in found.items():
+        node_id = max(pairs, key=lambda one: len(pairs[one]))
+        others = sorted(pairs[node_id])
         whom = f"member{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
         advice = "Make its machine deterministic, and replace the member that is wrong."
         yield State.CRITICAL, f"{name!r} is not the same on member {node_id} as on {whom}", advice

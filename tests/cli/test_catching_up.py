@@ -101,3 +101,9 @@ def test_a_server_on_a_terminal_draws_one_bar_after_another() -> None:
     bars.close()
     assert "receiving the snapshot up to 170" in terminal.getvalue()
     assert "4.0 MiB" in terminal.getvalue()
+
+
+def test_the_status_says_that_states_differ() -> None:
+    leading = answer(1, "leader", 2)
+    assert "states differ" not in drawn(merge(MEMBERS, [("c:1", leading)]))
+    assert "states differ" in drawn(merge(MEMBERS, [("c:1", leading | {"differing": 1})]))

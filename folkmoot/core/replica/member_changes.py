@@ -378,7 +378,9 @@ class MemberChanges:
         if replaces:
             self._check_place(replaces)
             # Else two could wait for each other's place, or one for its own, and neither go.
-            if replaces == node_id or present.members[NodeId(replaces)].replaces:
+            if replaces == node_id:
+                raise BadCommand(f"member {node_id} cannot replace itself: name another one")
+            if present.members[NodeId(replaces)].replaces:
                 raise BadCommand(
                     f"member {replaces} is to take a place itself: name another one to be replaced"
                 )

@@ -45,10 +45,11 @@ TRANSFER = 81
 DIGESTS = 82
 DIGESTS_MAX = 64
 """Resources in one frame."""
-Digests = Mapping[int, tuple[int, bytes]]
-"""By resource: a checksum of its machine's version and commands, and the digest of its state."""
+DIGEST_BYTES = 8
+Digests = Mapping[int, bytes]
+"""By resource id."""
 _INDEX = struct.Struct("<Q")
-_DIGEST = struct.Struct("<QI8s")
+_DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}s")
 _TRANSFER = struct.Struct("<QQ")
 _CONSENSUS = 32
 _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
@@ -162,7 +163,8 @@ def decode_transfer(body: bytes) -> tuple[int, int]:
 
 def encode_digests(index: int, digests: Digests) -> bytes:
     """One frame with the digests that resources had at an entry."""
-    rows = [_DIGEST.pack(resource_id, *one) for resource_id, one in digests.items()]
+    assert len(digests) <= DIGESTS_MAX, "no member would take it"
+    rows = [_DIGEST.pack(*one) for one in digests.items()]
     return encode_frame(DIGESTS, b"".join([_INDEX.pack(index), *rows]))
 
 
@@ -174,7 +176,7 @@ def decode_digests(body: bytes) -> tuple[int, Digests]:
             f"DIGESTS: {len(body)} bytes are no entry with up to {DIGESTS_MAX} digests"
         )
     rows = _DIGEST.iter_unpack(body[_INDEX.size :])
-    return _INDEX.unpack_from(body)[0], {i: (code, digest) for i, code, digest in rows}
+    return _INDEX.unpack_from(body)[0], dict(rows)
 
 
 def encode_shortage(term: int, shortage: Shortage | None) -> bytes:

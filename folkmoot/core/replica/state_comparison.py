@@ -4,26 +4,24 @@ Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`. Noth
 the log, and nothing that is found changes what a server does: it is told to operators.
 
 Log time is divided into ROUNDS. Behind the first batch of a round, which is the same batch for all,
-each member takes the digests of some resources and sends them to the others. Which resources
-follows from the round, so all take the same ones, and each has its turn. Digests are compared only
-where they are of the same entry, and of the same version of a machine.
+each member takes the digests of a WINDOW of resources, in the order of their ids, and sends them to
+the others. Where the window begins follows from the round, so all take about the same one. Digests
+are compared only where they are of the same entry.
 
 A whole state cannot be read within one turn. So of a large resource only the size is compared, and
-a member that runs out of time sends fewer digests.
+what a member has no time for it sends as UNREAD.
 """
 
 from __future__ import annotations
 
 import hashlib
-import zlib
 from collections.abc import Mapping
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, ClassVar
 
 import attrs
 
-from folkmoot.core.levels import calls_of
-from folkmoot.core.replica.member_frames import DIGESTS_MAX, Digests, encode_digests
+from folkmoot.core.replica.member_frames import DIGEST_BYTES, DIGESTS_MAX, Digests, encode_digests
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
@@ -33,13 +31,21 @@ if TYPE_CHECKING:
 
 ROUND_MS = 5000
 ROUND_WORK_S = 0.005
-"""No further resource is begun after so long."""
+"""No further resource is read after so long."""
 STATE_BYTES_MAX = 1 << 20
-"""A resource that stores more is large."""
+"""A resource whose machine says that it has more is large."""
+SLOW_S = 0.02
+REST_MS = 60 * ROUND_MS
+"""A resource that has taken SLOW_S to read is left out until the next multiple of this."""
 ROUNDS_KEPT = 4
 """A member that is further behind than this is not compared with."""
-REMEMBERED_MAX = 1024
-"""Resources that are remembered to differ, and to be too large."""
+DIFFERING_MAX = 1024
+"""Resources that are remembered to differ."""
+UNREAD = bytes(DIGEST_BYTES)
+_GOLDEN = 0x9E3779B9
+"""The golden ratio as a share of 2**32. Its multiples spread evenly, also every second or tenth of
+them: so each resource has its turn where something is written only in some rounds.
+"""
 
 
 @attrs.frozen
@@ -64,16 +70,15 @@ class StateComparison:
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self.due_at = _next_round(replica.multiplexer.time)
+        self.due_at = _next(replica.multiplexer.time, ROUND_MS)
         """The log time from which on `take` is to be called behind a batch."""
-        self._calls = calls_of(replica.multiplexer.directory.calls())
         self._own: dict[int, Digests] = {}
         """Of the last rounds, by entry."""
         self._heard: dict[NodeId, tuple[int, Digests]] = {}
         """What each member has sent last, with its entry: it may be ahead of this one."""
         self._differing: dict[int, set[NodeId]] = {}
-        self._too_large: set[int] = set()
-        """Resources whose machines do not say how large they are, and that turned out to be."""
+        self._resting: dict[int, int] = {}
+        """Until which log time resources are left out: at most one is added in a round."""
 
     def differing(self) -> dict[int, list[NodeId]]:
         """Return by resource the members that had another state when it was last compared."""
@@ -86,14 +91,14 @@ class StateComparison:
         """Take and send the digests of the round that the last batch has begun."""
         replica = self._replica
         state, members = replica.multiplexer, replica.raft.configuration.members
-        self.due_at = _next_round(state.time)
+        self.due_at = _next(state.time, ROUND_MS)
         others = sorted(members.keys() - {replica.node_id})
         if not others or replica.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
             return  # an old log is applied as fast as can be
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
-        self._too_large = {i for i in self._too_large if i in state.directory.resources}
+        self._resting = {i: until for i, until in self._resting.items() if until > state.time}
         self._heard = {i: one for i, one in self._heard.items() if i in members}
-        digests = self._own[state.index] = self._digests(state.time // ROUND_MS)
+        digests = self._own[state.index] = self._digests()
         if len(self._own) > ROUNDS_KEPT:
             del self._own[next(iter(self._own))]
         frame = encode_digests(state.index, digests)
@@ -110,60 +115,67 @@ class StateComparison:
         elif sender in self._replica.raft.configuration.members:
             self._heard[sender] = index, theirs
 
-    def _digests(self, round_number: int) -> Digests:
-        replica, found = self._replica, {}
-        ends_at = replica.clock() + ROUND_WORK_S
-        for resource in _due(replica.multiplexer.directory.resources, round_number):
-            state = self._state_of(resource)
-            if state is not None:
-                calls = self._calls.get(resource.type_name, b"")
-                code = zlib.crc32(b"%d %s" % (resource.machine.type_version, calls))
-                found[resource.id] = code, hashlib.sha256(state).digest()[:8]
-            if replica.clock() >= ends_at:
+    def _digests(self) -> Digests:
+        state, clock = self._replica.multiplexer, self._replica.clock
+        window = _window(state.directory.resources, state.time // ROUND_MS)
+        found = {resource.id: UNREAD for resource in window}
+        began = now = clock()
+        for resource in window:
+            if resource.id in self._resting:
+                continue
+            found[resource.id] = _digest(resource)
+            before, now = now, clock()
+            if now - before >= SLOW_S:
+                self._resting[resource.id] = _next(state.time, REST_MS)
+            if now - began >= ROUND_WORK_S:
                 break
         return found
 
-    def _state_of(self, resource: Resource) -> bytes | None:
-        """Return what is compared of a resource; None: nothing."""
-        if resource.fault is not None or resource.id in self._too_large:
-            return None  # of faults the members tell each other in the log
-        try:
-            size_bytes = resource.machine.stored_bytes
-            if size_bytes > STATE_BYTES_MAX:
-                return b"%d" % size_bytes
-            if resource.by_entries and not size_bytes:
-                return None  # it may be of any size: no compaction ever reads all of it at once
-            state = resource.pack_state("snapshot")
-        except KeyboardInterrupt:
-            raise
-        except BaseException:  # noqa: BLE001 - compaction deals with a machine that cannot say it
-            return None
-        if len(state) > STATE_BYTES_MAX and len(self._too_large) < REMEMBERED_MAX:
-            self._too_large.add(resource.id)
-        return state
-
     def _compare(self, member: NodeId, index: int, theirs: Digests) -> None:
         resources = self._replica.multiplexer.directory.resources
-        for resource_id, (code, digest) in self._own[index].items():
-            their_code, their_digest = theirs.get(resource_id, (None, b""))
-            if code != their_code or resource_id not in resources:
+        for resource_id, digest in self._own[index].items():
+            # One that is missing there differs. Of one that is missing here, that member tells.
+            other = theirs.get(resource_id, b"" if _covers(theirs, resource_id) else UNREAD)
+            if UNREAD in (digest, other) or resource_id not in resources:
                 continue
             known = self._differing.get(resource_id, set())
-            if digest == their_digest:
+            if digest == other:
                 known.discard(member)
-            elif member not in known and (known or len(self._differing) < REMEMBERED_MAX):
+            elif member not in known and (known or len(self._differing) < DIFFERING_MAX):
                 self._differing[resource_id] = known | {member}
                 self._replica.trace(StatesDiffer(resources[resource_id].describe(), member, index))
 
 
-def _next_round(time: int) -> int:
-    return (time // ROUND_MS + 1) * ROUND_MS
+def _next(time: int, period_ms: int) -> int:
+    return (time // period_ms + 1) * period_ms
 
 
-def _due(resources: Mapping[int, Resource], round_number: int) -> list[Resource]:
-    """Return whose turn it is. Each of them comes first some time, as not all may be reached."""
-    rounds = max(-(-len(resources) // DIGESTS_MAX), 1)
-    cycle, offset = divmod(round_number, rounds)
-    due = list(islice(resources.values(), offset, None, rounds))
-    first = cycle % len(due) if due else 0
-    return due[first:] + due[:first]
+def _window(resources: Mapping[int, Resource], round_number: int) -> list[Resource]:
+    """Return whose turn it is; behind the last comes the first. Ids rise in `resources`."""
+    first = (round_number * _GOLDEN % 2**32) * len(resources) // 2**32
+    ring = chain(islice(resources.values(), first, None), islice(resources.values(), first))
+    return list(islice(ring, DIGESTS_MAX))
+
+
+def _covers(window: Digests, resource_id: int) -> bool:
+    """Whether a member's window would have that resource in it, if the member had it."""
+    if len(window) < DIGESTS_MAX:
+        return True  # these are all that it has
+    first, *_, last = window
+    return first < resource_id < last if first < last else not last < resource_id < first
+
+
+def _digest(resource: Resource) -> bytes:
+    if resource.fault is not None:
+        return UNREAD  # of faults the members tell each other in the log
+    try:
+        size_bytes = resource.machine.snapshot_bytes
+        if size_bytes is None:
+            return UNREAD
+        is_large = size_bytes > STATE_BYTES_MAX
+        state = b"%d" % size_bytes if is_large else resource.pack_state("snapshot")
+    except KeyboardInterrupt:
+        raise
+    except BaseException:  # noqa: BLE001 - compaction deals with a machine that cannot say it
+        return UNREAD
+    return hashlib.sha256(state).digest()[:DIGEST_BYTES]

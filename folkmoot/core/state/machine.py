@@ -375,6 +375,14 @@ class Machine:
         """About how much it stores, for quotas. It follows from the state, and costs nothing."""
         return 0
 
+    @property
+    def snapshot_bytes(self) -> int | None:
+        """About how large `snapshot` is, so that servers read only small ones to compare them.
+
+        It follows from the state, and costs nothing. None: it may be of any size, and is not read.
+        """
+        return self.stored_bytes if self.retention is Retention.STATE else None
+
     def watches_of(self, session: int) -> int:
         """Return how many filters a session has subscribed with, for quotas."""
         return 0

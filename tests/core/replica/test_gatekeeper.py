@@ -119,6 +119,14 @@ def test_every_question_of_operators(identity: str) -> None:
         assert (status["resources"] > 0) is (identity == "client/root")
 
 
+def test_a_client_does_not_hear_which_resources_differ() -> None:
+    world = cluster()
+    replica = world.members[1].replica
+    said = {"storage": {}, "differing": 1, "differing_resources": [{"name": "wages"}]}
+    told = replica.gatekeeper.censored(Caller(world, ANN).connection, said)
+    assert (told["differing"], told["differing_resources"]) == (0, [])
+
+
 def test_a_servers_certificate_is_no_clients_and_can_be_kept_from_joining() -> None:
     world = cluster()
     assert Caller(world, "node/7").open()[0] == DENIED

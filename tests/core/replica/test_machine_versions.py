@@ -11,6 +11,7 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import calls_of
 from folkmoot.core.raft import Configuration
+from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.admission import admitted, doubts
 from folkmoot.core.replica.founding import Founding, Introduction, new_identity
 from folkmoot.core.replica.machine_versions import MemberTypes
@@ -351,3 +352,34 @@ def told(registry: Registry) -> dict[str, Any]:
     """What a member with these machines says of them."""
     machines = Log(registry=registry).mux.directory.machines()
     return {"versions": machines["types"], "shapes": machines["calls"]}
+
+
+def test_a_setting_of_another_type_is_another_setting() -> None:
+    class Named(Sum):
+        configuration = {"cap": str}  # noqa: RUF012 - as users write it
+
+    assert calls_of(shapes_of({"sum": Named})) != calls_of(shapes_of({"sum": Capped}))
+
+
+def test_a_new_setting_is_refused_also_for_a_resource_that_exists() -> None:
+    """It may be deleted before the command is applied, which then makes it anew."""
+    world = _founded_with_the_old(3)
+    world.open()
+    world.do([SUM, "add", [[1]]])
+    _start_with(world, 1, Registry.of([Capped]))
+    world.run(3.0)
+    assert world[1].replica.multiplexer.directory.named("s") is not None
+    assert not _is_taken(world, 1, [["s", "sum", 1, {"cap": 5}], "add", [[1]]])
+
+
+def test_a_newcomer_needs_what_all_members_have_before_that_is_in_force() -> None:
+    """Clients may use it from the moment at which the last member has said that it has it."""
+    old, new = shapes_of(OLD.machines), shapes_of(NEW.machines)
+    types, present = (
+        MemberTypes(new),
+        Configuration(members=dict.fromkeys(map(NodeId, (1, 2)), MemberInfo("p:1", "c:1"))),
+    )
+    types.follow(NodeId(1), present, present)
+    assert not types.lacking(calls_of(old), calls_of(old))
+    types.heard(NodeId(2), NEW.levels, new)
+    assert types.lacking(calls_of(old), calls_of(old))

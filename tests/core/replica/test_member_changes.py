@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import pairwise
 from typing import Any
-from unittest import mock
 
 import attrs
 import pytest
@@ -248,8 +247,7 @@ def test_a_server_that_has_moved_never_names_its_old_address() -> None:
     mover = world[1]
     mover.where = {"peer_address": "elsewhere:1", "client_address": "there:1"}
     mover.start()
-    with mock.patch.object(MemberChanges, "_follow_told", return_value=False):
-        world.elect()
+    world.until(lambda: mover.replica.raft.role is Role.LEADER)
     assert present(world).members[NodeId(1)].client_address != "there:1"
     said: Any = status(mover.replica, world.now)
     assert said["leader_address"] == said["members"][0]["client_address"] == "there:1"
@@ -395,7 +393,7 @@ def test_no_learner_takes_its_own_place_nor_two_each_others() -> None:
     world.run(2)
     world[one].kill()
     world.run(2)
-    with pytest.raises(BadCommand, match=f"member {one} is to take a place itself"):
+    with pytest.raises(BadCommand, match=f"member {one} cannot replace itself"):
         changes(world).promote(world.now, one, present(world).index, one)
     world.until(lambda: changes(world).promote(world.now, one, present(world).index, other))
     world.run(1)

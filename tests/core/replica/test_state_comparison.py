@@ -10,9 +10,13 @@ import pytest
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica import state_comparison
 from folkmoot.core.replica.member_frames import DIGESTS, DIGESTS_MAX, decode_digests
-from folkmoot.core.replica.state_comparison import ROUND_MS, ROUNDS_KEPT, StatesDiffer
-from folkmoot.core.replica.status import metrics, status
-from folkmoot.core.state.machine import Context, Machine, Registry, command
+from folkmoot.core.replica.state_comparison import ROUND_MS, ROUNDS_KEPT, UNREAD, StatesDiffer
+from folkmoot.core.replica.status import BROKEN_MAX, metrics, status
+from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
+from folkmoot.core.types import NodeId
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.map_machine import MapMachine
+from folkmoot.primitives.topic_machine import TopicMachine
 from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
 from tests.core.members import Members, Wired
@@ -34,6 +38,7 @@ class Cell(Machine):
     @command
     def put(self, context: Context, value: Any) -> None:
         self.value = value
+        assert value != "break"
 
     def snapshot(self) -> Any:
         self.read[id(self)] += 1
@@ -45,21 +50,26 @@ class Cell(Machine):
         self.value = data
 
 
-class NextCell(Cell):
-    """The next release has another command, and another form of its state."""
+class Unsized(Machine):
+    """It does not say how large it is."""
+
+    type_name = "unsized"
+    retention = Retention.ENTRIES
 
     @command
-    def clear(self, context: Context) -> None:
-        self.value = 0
+    def put(self, context: Context, value: Any) -> None:
+        context.retain()
 
     def snapshot(self) -> Any:
-        return [self.value]
+        return 0
+
+    def restore_item(self, context: Any, name: str, args: Any, ordinals: Any) -> None:
+        pass
 
 
-def cluster(count: int = 1, third: type[Machine] = Cell) -> Members:
+def cluster(count: int = 1) -> Members:
     Cell.read.clear()
-    world = Members(3, registry=Registry.of([Cell]))
-    world.registries[3] = Registry.of([third])
+    world = Members(3, registry=Registry.of([Cell, Unsized, MapMachine]))
     world.start()
     world.open()
     world.do(*[[named(f"c{n}", "cell"), "put", [n]] for n in range(count)])
@@ -85,6 +95,13 @@ def alarms(world: Members) -> dict[int, Any]:
     return {node_id: members for node_id, members in found.items() if members}
 
 
+def blamed(world: Members, *answering: int) -> str:
+    said: Any = [(f"c{i}:1", status(world[i].replica, world.now)) for i in answering]
+    problems = problems_of(merge(said[0][1]["members"], said), MEASURES)
+    (text,) = (text for state, text, _ in problems if state is State.CRITICAL and "same" in text)
+    return text
+
+
 def test_a_difference_is_told_once_and_ends_when_the_states_are_equal_again() -> None:
     world = cluster()
     cell(world, 2).value = "flipped"
@@ -101,9 +118,8 @@ def test_operators_are_told_the_resource_and_the_member() -> None:
     world = cluster()
     cell(world, 2).value = "flipped"
     rounds(world)
-    said: Any = [(f"c{i}:1", status(world[i].replica, world.now)) for i in world.members]
-    ((state, text, _),) = problems_of(merge(said[0][1]["members"], said), MEASURES)
-    assert (state, text) == (State.CRITICAL, "'c0' is not the same on member 2 as on members 1, 3")
+    expected = "'c0' is not the same on member 2 as on members 1, 3"
+    assert blamed(world, 1, 2, 3) == blamed(world, 1, 3) == expected
     counted = metrics(world[1].replica, world.now)
     assert counted["differing"] == 1
     assert "'c0'" not in str(counted)
@@ -123,26 +139,81 @@ def test_the_alarm_ends_with_the_resource_and_with_the_member() -> None:
     world.until(lambda: not leader.comparison.differing())
 
 
-def test_each_of_many_resources_has_its_turn() -> None:
-    count = 2 * DIGESTS_MAX + 1
-    world = cluster(count)
+def flip(world: Members, count: int) -> None:
     for n in range(count):
         cell(world, 2, f"c{n}").value = "flipped"
-    rounds(world)
-    assert len(alarms(world)[1]) <= DIGESTS_MAX
-    rounds(world, 3)
+
+
+@pytest.mark.parametrize("idle_rounds", [0, 1, 2])
+def test_each_of_many_resources_has_its_turn(idle_rounds: int) -> None:
+    count = 2 * DIGESTS_MAX + 1
+    world = cluster(count)
+    flip(world, count)
+    for _ in range(6):
+        world.run(idle_rounds * ROUND_MS / 1000)
+        rounds(world)
     assert len(alarms(world)[1]) == count
+    said: Any = status(world[1].replica, world.now)
+    assert (said["differing"], len(said["differing_resources"])) == (count, BROKEN_MAX)
 
 
 def test_each_has_its_turn_where_there_is_time_for_only_one(monkeypatch: Any) -> None:
     monkeypatch.setattr(state_comparison, "ROUND_WORK_S", 0.0)
     world = cluster(3)
-    for n in range(3):
-        cell(world, 2, f"c{n}").value = "flipped"
+    flip(world, 3)
     rounds(world)
     assert len(alarms(world)[1]) == 1
-    rounds(world, 3)
+    rounds(world, 5)
     assert len(alarms(world)[1]) == 3
+
+
+def test_only_so_many_differences_are_remembered(monkeypatch: Any) -> None:
+    monkeypatch.setattr(state_comparison, "DIFFERING_MAX", 2)
+    world = cluster(3)
+    flip(world, 3)
+    rounds(world)
+    assert alarms(world)[2] == [[1, 3]] * 2
+
+
+@pytest.mark.parametrize("count", [1, 3, 100])
+@pytest.mark.parametrize("share", [0.0, 0.5, 0.99])
+def test_a_resource_that_one_member_lacks_is_noticed_and_no_other(count: int, share: float) -> None:
+    world = cluster(count)
+    resources = world[2].replica.multiplexer.directory.resources
+    lost = resources.pop([*resources][int(share * count)])
+    rounds(world, 4)
+    assert alarms(world) == {1: [[2]], 3: [[2]]}
+    assert [*world[1].replica.comparison.differing()] == [lost.id]
+    assert blamed(world, 1, 3) == f"{lost.name!r} is not the same on member 2 as on members 1, 3"
+
+
+def test_nothing_is_read_between_two_rounds() -> None:
+    world = cluster()
+    rounds(world)
+    Cell.read.clear()
+    for _ in range(10):
+        world.open()
+    assert sum(Cell.read.values()) <= 3
+
+
+def test_digests_of_another_entry_say_nothing() -> None:
+    world = cluster()
+    rounds(world)
+    comparison = world[1].replica.comparison
+    comparison.heard(NodeId(2), 1, {})
+    world.pass_on = lambda one: [] if one.frame_type == DIGESTS else [one]
+    rounds(world)
+    assert not alarms(world)
+
+
+def test_a_resource_that_is_deleted_before_the_digests_come_raises_no_alarm() -> None:
+    world = cluster()
+    rounds(world)
+    replica = world[1].replica
+    world.do([0, "delete", [*replica.multiplexer.directory.resources]])
+    world.run(0.3)
+    replica.comparison.heard(NodeId(2), max(replica.comparison._own), {})
+    assert not world[1].events(StatesDiffer)
 
 
 @pytest.mark.parametrize("is_late", [False, True])
@@ -168,11 +239,38 @@ def test_digests_are_compared_whichever_member_comes_to_the_entry_first(is_late:
     assert len(alarms(world)[follower][0]) == 2
 
 
-def test_another_release_of_a_machine_is_not_compared() -> None:
-    world = cluster(third=NextCell)
-    cell(world, 2).value = "flipped"
+def test_a_map_is_compared_also_where_it_is_empty() -> None:
+    world = cluster()
+    world.do([named("m", "map"), "set", ["key", b"value"]])
+    world.run(0.3)
+    resource: Any = world[2].replica.multiplexer.directory.named("m")
+    resource.machine = MapMachine({})
     rounds(world)
-    assert alarms(world) == {1: [[2]], 2: [[1]]}
+    assert alarms(world)[2] == [[1, 3]]
+
+
+@pytest.mark.parametrize("kind", [MapMachine, TopicMachine])
+def test_filters_make_a_resource_large(kind: Any) -> None:
+    """Reproduces all servers standing still for a second, at a map with 600,000 filters."""
+    machine = kind({})
+    for subscriber in range(1, 3000):
+        machine._subscriptions.add(subscriber, "prefix", "")
+    assert machine.snapshot_bytes > state_comparison.STATE_BYTES_MAX
+
+
+def test_all_built_in_machines_are_compared() -> None:
+    assert all(
+        kind.retention is Retention.STATE or kind.snapshot_bytes is not Machine.snapshot_bytes
+        for kind in BUILTIN_MACHINES
+    )
+
+
+def test_what_is_broken_or_of_unknown_size_is_not_read() -> None:
+    world = cluster()
+    world.do([named("u", "unsized"), "put", [1]], [named("c", "cell"), "put", ["break"]])
+    rounds(world)
+    *_, digests = world[1].replica.comparison._own.values()
+    assert [digests[i] == UNREAD for i in sorted(digests)] == [False, True, True]
 
 
 def test_of_a_large_resource_only_the_size_is_read() -> None:
@@ -185,13 +283,13 @@ def test_of_a_large_resource_only_the_size_is_read() -> None:
     assert not Cell.read
 
 
-def test_one_that_turns_out_to_be_large_is_read_once() -> None:
+def test_one_that_was_slow_to_read_rests_for_a_while(monkeypatch: Any) -> None:
+    monkeypatch.setattr(state_comparison, "SLOW_S", 0.0)
+    monkeypatch.setattr(state_comparison, "REST_MS", 5 * ROUND_MS)
     world = cluster()
-    for node_id in world.members:
-        cell(world, node_id).value = bytes(state_comparison.STATE_BYTES_MAX)
     Cell.read.clear()
-    rounds(world, 3)
-    assert [*Cell.read.values()] == [1, 1, 1]
+    rounds(world, 7)
+    assert [*Cell.read.values()] == [2, 2, 2]
 
 
 def test_a_machine_that_cannot_say_its_state_stops_no_server() -> None:
@@ -212,7 +310,7 @@ def test_a_server_that_applies_an_old_log_takes_no_digests_of_it() -> None:
     assert 0 < sum(Cell.read.values()) <= ROUNDS_KEPT + 1
 
 
-@pytest.mark.parametrize("size_bytes", [0, 7, 9, 8 + 20 * (DIGESTS_MAX + 1)])
+@pytest.mark.parametrize("size_bytes", [0, 7, 9, 8 + 16 * (DIGESTS_MAX + 1)])
 def test_a_frame_of_another_size_is_refused(size_bytes: int) -> None:
     with pytest.raises(RemoteProtocolError, match=f"DIGESTS: {size_bytes} bytes"):
         decode_digests(bytes(size_bytes))
