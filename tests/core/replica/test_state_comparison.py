@@ -10,7 +10,13 @@ import pytest
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica import state_comparison
 from folkmoot.core.replica.member_frames import DIGESTS, DIGESTS_MAX, decode_digests
-from folkmoot.core.replica.state_comparison import ROUND_MS, ROUNDS_KEPT, UNREAD, StatesDiffer
+from folkmoot.core.replica.state_comparison import (
+    ROUND_MS,
+    ROUNDS_KEPT,
+    UNREAD,
+    StatesDiffer,
+    _covers,
+)
 from folkmoot.core.replica.status import BROKEN_MAX, metrics, status
 from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
 from folkmoot.core.types import NodeId
@@ -185,6 +191,14 @@ def test_a_resource_that_one_member_lacks_is_noticed_and_no_other(count: int, sh
     assert alarms(world) == {1: [[2]], 3: [[2]]}
     assert [*world[1].replica.comparison.differing()] == [lost.id]
     assert blamed(world, 1, 3) == f"{lost.name!r} is not the same on member 2 as on members 1, 3"
+
+
+@pytest.mark.parametrize("first", [0, 50])
+def test_what_lies_within_a_members_window_and_is_not_in_it_is_missing(first: int) -> None:
+    ids = [*range(10, 210, 2)]
+    window = dict.fromkeys((ids[first:] + ids[:first])[:DIGESTS_MAX], UNREAD)
+    missing = [one for one in (1, 11, 81, 111, 151, 301) if _covers(window, one)]
+    assert missing == ([1, 11, 111, 151, 301] if first else [11, 81, 111])
 
 
 def test_nothing_is_read_between_two_rounds() -> None:

@@ -30,6 +30,7 @@ class ServedSoon(Checker):
     _since: float = 0.0
     """Since when the state is what it is."""
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
+    _served_at: dict[SimClient, float] = attrs.field(factory=dict)
 
     def client_turned(self, client: SimClient) -> None:
         world, options = self.world, self.world.options
@@ -39,12 +40,20 @@ class ServedSoon(Checker):
         state = self._circumstances(leader)
         if state != self._state:
             self._state, self._since = state, now
+        served = client.core.state is ConnectionState.CONNECTED
+        if served:
+            self._served_at[client] = now
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
-        served = client.core.state is ConnectionState.CONNECTED
-        if not served and any(self._serves(one, leader, client) for one in world.members.values()):
+        if served:
+            return
+        # Who asks beyond its rate while its link is full is sent away: a fault of its own making.
+        was_greedy = "has a quota of" in client.core.connector.describe()
+        if was_greedy and now - self._served_at.get(client, 0.0) < limit_s:
+            return
+        if any(self._serves(one, leader, client) for one in world.members.values()):
             self.fail(
                 f"{client.name} is {client.core.state.value} after {quiet_s:.2f} quiet seconds: "
                 f"{client.core.connector.describe()}"
