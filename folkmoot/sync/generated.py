@@ -2420,7 +2420,8 @@ class Cluster(ClusterBase):
         If several are free, it is the one that is named first. Locks, semaphores, elections, queues
         and latches stand for their usual wait; else give the method, with `functools.partial` where
         it takes arguments: `partial(counter.wait_for, at_least=3)`. A grant is to be entered, or
-        released, as always. Raises OperationTimeout where none has come in time.
+        released, as always. Raises OperationTimeout where none has come in time, and LimitExceeded
+        where 1,000 calls are waiting already.
         """
         return obtain_any(self, what, timeout)
 
