@@ -49,10 +49,11 @@ class ServedSoon(Checker):
             return
         if served:
             return
-        # Who asks beyond its rate while its link is full is sent away: a fault of its own making.
-        was_greedy = "has a quota of" in client.core.connector.describe()
-        if was_greedy and now - self._served_at.get(client, 0.0) < limit_s:
-            return
+        if "quota of" in client.core.connector.describe():
+            # It was sent away for its rate, or waits until the session of an earlier life expires.
+            waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
+            if waited_s < limit_s + options.session_timeout_s:
+                return
         if any(self._serves(one, leader, client) for one in world.members.values()):
             self.fail(
                 f"{client.name} is {client.core.state.value} after {quiet_s:.2f} quiet seconds: "
