@@ -308,16 +308,7 @@ class MemberChanges:
             )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
         if known:
-            if replica.raft.commit_index < present.index:
-                return None
-            return {
-                "node_id": known[0],
-                "cluster_id": replica.cluster_id,
-                "cluster": replica.config.cluster,
-                "limits": replicated_limits(replica.config.limits),
-                "levels": dict(replica.standing.first_levels()),
-                "succeeds": replica.standing.succeeds,
-            }
+            return self._welcome(known[0]) if replica.raft.commit_index >= present.index else None
         if not self._is_settled():
             return None
         same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
@@ -357,6 +348,18 @@ class MemberChanges:
         place = f" in the place of member {info.replaces}" if info.replaces else ""
         self._tell(f"member {node_id} at {info.peer_address} joins{place}", node_id)
         return None
+
+    def _welcome(self, node_id: NodeId) -> dict[str, object]:
+        """Return what a newcomer's data directory begins with."""
+        replica = self._replica
+        return {
+            "node_id": node_id,
+            "cluster_id": replica.cluster_id,
+            "cluster": replica.config.cluster,
+            "limits": replicated_limits(replica.config.limits),
+            "levels": dict(replica.standing.first_levels()),
+            "succeeds": replica.standing.succeeds,
+        }
 
     def lacking(self, levels: Levels, calls: Calls) -> str:
         """Say why a server that knows only that would stop at this cluster's log, if it would."""
