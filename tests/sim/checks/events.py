@@ -37,6 +37,12 @@ class EventsOnceInOrder(Checker):
 
     ended: set[int] = attrs.field(factory=set)
     """Sessions that have ended: they are still given their answers, but no more events."""
+    of_deleted: dict[int, set[int]] = attrs.field(factory=dict)
+    """Session -> positions of events whose resource was deleted since. Where the session overflows
+    they are dropped without a resync: there is nothing to look at anew, and the watch ends.
+    """
+    _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
+    """(session, resource) -> positions of its events."""
 
     def step(self, step: Step) -> None:
         self.ended.update(one.session_id for one in step.applied.ended)
@@ -44,7 +50,11 @@ class EventsOnceInOrder(Checker):
             stream = self.published.setdefault(session, [])
             for index, events in batches:
                 for event in events:
-                    _, kind, payload = unpack(event)
+                    resource_id, kind, payload = unpack(event)
+                    positions = self._positions.setdefault((session, resource_id), [])
+                    if kind == "deleted" and self.world.options.small_limits:
+                        self.of_deleted.setdefault(session, set()).update(positions)
+                    positions.append(len(stream))
                     stream.append((index, kind, payload))
                     if kind == "resync":
                         self.world.trace.count("resyncs")
@@ -68,7 +78,8 @@ class EventsOnceInOrder(Checker):
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         while at < len(stream) and stream[at] != got:
             index, kind, _ = stream[at]
-            if index >= cut_index or kind in KEPT or kind == "resync":
+            may_be_gone = index < cut_index or at in self.of_deleted.get(session, ())
+            if not may_be_gone or kind in KEPT or kind == "resync":
                 break
             at += 1
         return at

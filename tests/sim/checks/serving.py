@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.types import ConnectionState
-from tests.sim.checks import Checker
+from tests.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
     from tests.sim.client import SimClient
@@ -31,6 +32,13 @@ class ServedSoon(Checker):
     """Since when the state is what it is."""
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
+
+    def step(self, step: Step) -> None:
+        """A client whose session is ended for its rights begins anew."""
+        revoked = {one.session_id for one in step.applied.ended if one.reason == REVOKED}
+        for client in self.world.clients.values() if revoked else ():
+            if client.session_id in revoked:
+                self._clients[client] = self.world.scheduler.now
 
     def client_turned(self, client: SimClient) -> None:
         world, options = self.world, self.world.options
