@@ -201,6 +201,29 @@ def test_what_lies_within_a_members_window_and_is_not_in_it_is_missing(first: in
     assert missing == ([1, 11, 111, 151, 301] if first else [11, 81, 111])
 
 
+def test_a_server_that_is_alone_reads_nothing() -> None:
+    world = Members(1, registry=Registry.of([Cell]))
+    world.start()
+    world.open()
+    world.do([named("c0", "cell"), "put", [1]])
+    Cell.read.clear()
+    rounds(world, 2)
+    assert not Cell.read
+
+
+def test_a_difference_that_has_ended_makes_room_for_another(monkeypatch: Any) -> None:
+    monkeypatch.setattr(state_comparison, "DIFFERING_MAX", 1)
+    world = cluster(2)
+    flip(world, 1)
+    rounds(world)
+    world.do([named("c0", "cell"), "put", ["anew"]])
+    rounds(world)
+    assert not alarms(world)
+    cell(world, 2, "c1").value = "flipped"
+    rounds(world)
+    assert alarms(world)[1] == [[2]]
+
+
 def test_nothing_is_read_between_two_rounds() -> None:
     world = cluster()
     rounds(world)
