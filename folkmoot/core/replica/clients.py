@@ -204,11 +204,11 @@ class Clients:
         replica = self.replica
         # To the power of two above, so that few frames differ.
         sessions = 1 << len(replica.multiplexer.sessions).bit_length()
-        leader = replica.leader_fields()
-        made_of = (replica.cluster_id, *leader, sessions, replica.raft.configuration)
+        leader, others = replica.leader_fields(), self._others()
+        made_of = (replica.cluster_id, *leader, sessions, others)
         if self._welcome[0] != made_of:
             limits = limits_for_clients(replica.config.limits) | {
-                "members": self._others(),
+                "members": others,
                 "succeeds": replica.standing.succeeds,
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
@@ -221,7 +221,7 @@ class Clients:
     def _others(self) -> list[str]:
         """Where clients reach the other members."""
         replica = self.replica
-        members = sorted(replica.raft.configuration.members.items())
+        members = sorted(replica.greeting.members().items())
         return [one.client_address for node_id, one in members if node_id != replica.node_id]
 
     def send_away(self, count: int) -> None:

@@ -20,6 +20,7 @@ What comes of it for this server is known to core/replica/standing.py.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -41,6 +42,8 @@ from folkmoot.transport.frame import encode_frame
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
+
+_Members = Mapping[NodeId, MemberInfo]
 
 
 @attrs.frozen
@@ -73,10 +76,12 @@ class Greeting:
             zone=config.zone,
         )
         self.told: dict[NodeId, MemberInfo] = {}
-        """What members say of themselves, this one included: see `MemberChanges`."""
+        """What members say of themselves, this one included: see `members`."""
         if not config.is_embedded:
             self.told[identity.node_id] = self.own
         self.speakers = Speakers()
+        self._members: _Members = {}
+        self._members_from: tuple[_Members, _Members] = ({}, {})
 
     # -- what is said --------------------------------------------------------------------------
 
@@ -297,6 +302,25 @@ class Greeting:
     def lost(self, node_id: NodeId) -> None:
         """The link to a member is down: it may say something else when it is back."""
         self.told.pop(node_id, None)
+
+    def members(self) -> _Members:
+        """Return the members with what they say of themselves. The configuration lags behind that:
+        a leader has to write it, and this server may first need a snapshot.
+        """
+        known = self._replica.raft.configuration.members
+        if (known, self.told) != self._members_from:  # thousands of clients may ask at once
+            self._members_from, self._members = (known, dict(self.told)), _as_told(known, self.told)
+        return self._members
+
+
+def _as_told(known: _Members, told: _Members) -> _Members:
+    said = {i: one.saying(told[i]) if i in told else one for i, one in known.items()}
+    places = Counter(one.peer_address for one in said.values())
+    for node_id, one in known.items():
+        address = said[node_id].peer_address
+        if address != one.peer_address and places[address] > 1:
+            said[node_id] = one  # it has a wrong configuration: another member is there
+    return said
 
 
 def _introduced(

@@ -21,7 +21,7 @@ not come closer for a while is given up, and the reason is told.
 from __future__ import annotations
 
 import math
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar
 
@@ -154,27 +154,15 @@ class MemberChanges:
 
     def _follow_told(self, now: float) -> bool:
         """Have the configuration say of members what they say of themselves."""
-        present, changed = self._replica.raft.configuration, {}
-        heard = self._replica.greeting.told
-        where = Counter(heard.get(i, one).peer_address for i, one in present.members.items())
-        for node_id, told in heard.items():
-            known = present.members.get(node_id)
-            if known is None:
-                continue
-            # Who says that it is where another member is has a wrong configuration.
-            if told.peer_address == known.peer_address or where[told.peer_address] == 1:
-                said = known.saying(told)
-                if said != known:
-                    changed[node_id] = said
-        if not changed:
+        present, said = self._replica.raft.configuration, self._replica.greeting.members()
+        if said == present.members:
             return False
         moved = [
             f"member {node_id} is at {one.peer_address} now"
-            for node_id, one in changed.items()
+            for node_id, one in said.items()
             if one.peer_address != present.members[node_id].peer_address
         ]
-        target = attrs.evolve(present, members={**present.members, **changed})
-        return self._begin(target, ", ".join(moved), now)
+        return self._begin(attrs.evolve(present, members=said), ", ".join(moved), now)
 
     def _raise_levels(self, now: float) -> bool:
         """Put in force what all members know by now."""

@@ -238,6 +238,8 @@ class Replica:
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
         self.router.peer_up(node_id)
         self.reserves.peer_up()
+        if self.greeting.members() != self.raft.configuration.members:
+            self.clients.members_changed()
         self.upkeep.look()
 
     def peer_down(self, node_id: NodeId) -> None:
@@ -523,15 +525,7 @@ class Replica:
         leader, members = self.raft.leader, self.raft.configuration.members
         if leader is None or leader not in members:
             return (0, "")
-        return (leader, self.addresses_of(leader)[1])
-
-    def addresses_of(self, node_id: NodeId) -> tuple[str, str]:
-        """Return where members and clients reach a member. A server that has moved gives its new
-        addresses at once, before a leader has put them into the configuration.
-        """
-        own = self.greeting.told.get(node_id) if node_id == self.node_id else None
-        info = own or self.raft.configuration.members[node_id]
-        return info.peer_address, info.client_address
+        return (leader, self.greeting.members()[leader].client_address)
 
     def add_connection(self, connection: ClientConnection) -> None:
         """Take a client's connection: it has `hello_timeout_s` to say who it is."""

@@ -151,16 +151,15 @@ def _members(replica: Replica, sending: Mapping[int, object]) -> list[dict[str, 
     """Each member, with what a leader knows of it; `sending` are snapshots under way."""
     raft = replica.raft
     progress = raft.status().get("progress", {})
-    members = []
+    members, said = [], replica.greeting.members()
     for node_id, info in sorted(raft.configuration.members.items()):
         known = progress.get(node_id, {})
-        peer_address, client_address = replica.addresses_of(node_id)
         is_self = node_id == replica.node_id
         members.append(
             {
                 "node_id": node_id,
-                "peer_address": peer_address,
-                "client_address": client_address,
+                "peer_address": said[node_id].peer_address,
+                "client_address": said[node_id].client_address,
                 "voter": node_id in raft.configuration.voters,
                 "will_vote": info.will_vote,
                 "replaces": info.replaces or None,

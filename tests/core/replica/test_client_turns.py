@@ -46,7 +46,9 @@ class Link(FakeLink):
 class Client:
     """A client by hand, on a connection to one member."""
 
-    def __init__(self, world: Members, node_id: int = 1, origin: str = "") -> None:
+    def __init__(
+        self, world: Members, node_id: int = 1, origin: str = "", *, opens: bool = True
+    ) -> None:
         self.world = world
         member = world[node_id]
         self.clients = member.replica.clients
@@ -55,6 +57,8 @@ class Client:
         member.replica.add_connection(self.connection)
         self.sequence = self.low_water = 0
         self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand"))
+        if not opens:
+            return
         secret = b"secret %9d" % len(self.clients.connections)
         self.tell(encode(FrameType.OPEN_SESSION, secret, 1000_000, "by hand"))
         world.until(lambda: self.heard(FrameType.SESSION))

@@ -9,6 +9,7 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import BadCommand, ConditionFailed, NotLeader, Unavailable, UsageError
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
@@ -20,6 +21,7 @@ from folkmoot.core.replica.status import drain, status
 from folkmoot.core.types import NodeId
 from tests.core.known import known_by
 from tests.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
+from tests.core.replica.test_client_turns import Client
 
 
 def cluster(count: int = 3) -> Members:
@@ -251,6 +253,22 @@ def test_a_server_that_has_moved_never_names_its_old_address() -> None:
     assert present(world).members[NodeId(1)].client_address != "there:1"
     said: Any = status(mover.replica, world.now)
     assert said["leader_address"] == said["members"][0]["client_address"] == "there:1"
+
+
+def test_clients_hear_where_a_member_has_moved_before_the_log_says_so() -> None:
+    """Reproduces seed 306612: those that waited for its snapshot hid the only voter."""
+    world = cluster()
+    mover, other = [world[n] for n in (1, 2, 3) if n != world.leader_id]
+    client = Client(world, other.node_id)
+    mover.kill()
+    world.leader.kill()
+    mover.where = {"peer_address": "elsewhere:1", "client_address": "there:1"}
+    mover.start()
+    late = Client(world, other.node_id, opens=False)
+    other.turn()
+    assert "there:1" not in str(other.replica.raft.configuration.members)
+    assert "there:1" in client.heard(FrameType.MEMBERS)[-1][0]
+    assert "there:1" in late.heard(FrameType.WELCOME)[0][-1]["members"]
 
 
 def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
