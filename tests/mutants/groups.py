@@ -61,5 +61,10 @@ _GROUPS = (
         _files("folkmoot/core/state/", "sessions events session_end"),
         _files("tests/core/state/test_", "session* leaving snapshot_freeze unacknowledged_bytes"),
     ),
+    Group(
+        "client",
+        _files("folkmoot/core/session/", "*"),
+        _files("tests/core/", "session/test_* client/test_*"),
+    ),
 )
 GROUPS = {group.name: group for group in _GROUPS}

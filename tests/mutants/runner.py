@@ -137,6 +137,7 @@ class Runner:
         """Name each test before it runs: the last one named has failed, hung or crashed."""
         resource.setrlimit(resource.RLIMIT_DATA, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
         for function, code in changes.items():
+            code = code.replace(co_freevars=function.__code__.co_freevars)  # if `super()` is gone
             function.__code__ = code  # reaches all who have imported the function by name
         for key in keys:
             yield key
@@ -167,7 +168,7 @@ def _passes(item: pytest.Item) -> bool:
     try:
         try:
             item.ihook.pytest_runtest_setup(item=item)
-            item.runtest()
+            item.ihook.pytest_runtest_call(item=item)  # not `runtest`: `caplog` needs the hook
         finally:
             item.ihook.pytest_runtest_teardown(item=item, nextitem=None)
     except pytest.skip.Exception:
