@@ -89,12 +89,6 @@ class SentOperation:
     def finished(self) -> None:
         """It has its answer, and the driver has come to it in `Effects.answers`."""
 
-    def head(self) -> bytes:
-        """What goes before `body`; fixes whether the answer brings the resource's id along."""
-        target = self.target
-        self.by_name = not target.known
-        return target.head(fenced=self.fenced)
-
     def succeed(self, value: object, index: int) -> int:
         """Take the answer; return the resource's id if it came along, else 0."""
         found = 0

@@ -156,6 +156,18 @@ def test_overload_is_growth_in_periods_in_a_row() -> None:
     assert congestion.is_overload
 
 
+@pytest.mark.parametrize(
+    ("apart_s", "issued", "is_overload"), [(1.0, 12, True), (1.0, 11, False), (0.4, 12, False)]
+)
+def test_overload_takes_two_seconds_with_over_a_tenth_more_issued_than_answered(
+    apart_s: float, issued: int, is_overload: bool
+) -> None:
+    congestion = Congestion(100.0, 0, 0)
+    for step in (1, 2):
+        congestion.count(100.0 + step * apart_s, step * issued, step * 10)
+    assert congestion.is_overload == is_overload
+
+
 @in_virtual_time
 async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -> None:
     async with world(limits=LimitsConfig(session_window=1)) as (client, server, _):

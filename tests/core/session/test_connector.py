@@ -14,10 +14,10 @@ import pytest
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OtherCluster, OutcomeUnknown, SessionExpired
-from folkmoot.core.session.addresses import Addresses, Peer
+from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import Consistency
-from tests.core.client_driver import Driver
+from tests.core.client_driver import CLUSTER, Driver
 
 TWO = ("a:1", "b:1")
 MOST_S = 1.25
@@ -191,6 +191,32 @@ def test_an_operators_question_is_answered_before_the_client_goes_to_the_leader(
     assert len(client.connecting) == 1
     client.receive(FrameType.ADMIN_RESULT, 1, None, {})
     assert client.trial == "lead-2:1"
+
+
+def test_each_step_gives_the_leader_time_anew() -> None:
+    client = ready()
+    follow(client)
+    serve(client, 0.3)
+    trial = client.core.connector.trial
+    assert trial is not None
+    client.core.connected(trial.number, client.now)
+    serve(client, 0.4)
+    client.trial_receives(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 2, 2, "lead-2:1", {})
+    serve(client, 0.4)
+    assert client.disconnects == []
+    serve(client, 0.2)
+    assert client.disconnects == ["no answer within 0.5 s"]
+
+
+def test_what_comes_on_a_connection_that_was_given_up_is_not_taken_for_the_leaders() -> None:
+    client = ready()
+    follow(client)
+    client.core.disconnected(99, "reset", client.now)
+    assert client.trial == "lead-2:1"
+
+
+def test_a_client_at_the_leader_has_nothing_to_look_for() -> None:
+    assert ready().core.connector.deadline(may_move=True) == NEVER
 
 
 # away from a server that does not serve
@@ -416,6 +442,19 @@ def test_without_any_majority_the_client_is_calm() -> None:
     assert client.core.connector.address == client.connecting[0], "one is as good as another"
 
 
+def test_the_way_to_the_leader_is_given_up_when_any_server_is_needed() -> None:
+    client = Driver(addresses=TWO)
+    client.accept(leader=0)
+    client.session(timeout_ms=5000)
+    client.do(client.target())
+    client.wait(0.9)
+    client.receive(FrameType.LEADER, 2, "lead:1")
+    assert client.trial == "lead:1"
+    client.wait(MOST_S - 0.9)
+    assert client.disconnects == ["any server will do"]
+    assert client.trial in TWO
+
+
 # connecting
 
 
@@ -620,6 +659,53 @@ def test_after_a_good_connection_the_next_server_is_tried_at_once_and_the_lost_o
     assert client.now == pytest.approx(101.5)
 
 
+def test_each_step_gives_the_first_server_time_anew_and_a_greeting_gives_it_more() -> None:
+    client = Driver(addresses=TWO)
+    client.wait(0.4)
+    client.connected()
+    client.wait(0.4)
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", {})
+    client.wait(0.95)
+    assert len(client.connecting) == 1
+    client.wait(MOST_S - 0.95)
+    assert len(client.connecting) == 2
+
+
+def test_a_server_that_greets_before_the_first_one_has_as_much_time_as_any_that_greeted() -> None:
+    client = Driver(ClientConfig(connect_timeout_s=0.5), TWO)
+    client.wait(0.55)
+    client.trial_welcomed()
+    client.wait(0.95)
+    assert len(client.connecting) == 2
+
+
+def test_after_a_server_that_was_too_busy_to_greet_the_next_has_twice_the_time() -> None:
+    client = Driver(addresses=TWO)
+    client.connected()
+    client.lose()
+    client.wait(0.95)
+    assert len(client.connecting) == 2
+
+
+def test_a_member_that_is_told_of_later_is_tried_as_well() -> None:
+    client = ready("a:1")
+    client.receive(FrameType.MEMBERS, ["new:1"])
+    client.lose()
+    assert client.wait_for_attempt() == "new:1"
+
+
+def test_a_second_welcome_ends_the_connection() -> None:
+    client = ready()
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", {})
+    assert client.disconnects == ["a second WELCOME"]
+
+
+def test_a_server_whose_limits_make_no_sense_is_left() -> None:
+    client = Driver()
+    client.accept(limits={"session_window": 0})
+    assert "limits make no sense" in client.disconnects[0]
+
+
 # what the application is told
 
 
@@ -718,3 +804,32 @@ def test_who_closes_in_a_hurry_on_the_way_to_the_leader_closes_there(closes_firs
     assert client.state_names == ["connected"]
     client.session()
     assert client.frames(FrameType.CLOSE_SESSION) == [(7,)] * (1 + closes_first)
+
+
+def test_a_client_says_that_it_is_connected_only_while_a_server_carries_its_session() -> None:
+    client = Driver()
+    connector = client.core.connector
+    client.accept()
+    assert connector.describe() == "addresses: a:1"
+    client.session()
+    assert connector.describe() == "addresses: a:1; connected to a:1"
+    follow(client)
+    client.core.abandon("enough", client.now)
+    assert (connector.describe(), connector.node_id, client.trial) == ("addresses: a:1", 0, "")
+
+
+def test_the_end_of_an_outage_is_told_at_once_even_if_the_session_is_still_in_doubt() -> None:
+    client = ready()
+    client.do(client.target())
+    client.wait(3.5)
+    client.answer_question()
+    assert client.warnings[-1].startswith("served again")
+    assert client.state_names == ["connected", "suspended"]
+
+
+def test_a_server_in_doubt_that_ends_the_session_has_shown_that_it_serves() -> None:
+    client = ready()
+    client.do(client.target())
+    client.wait(MOST_S)
+    client.receive(FrameType.SESSION_ENDED, 7, "expired", 50)
+    assert client.disconnects == ["not needed any more"]

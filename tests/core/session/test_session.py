@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from folkmoot.core.errors import (
     SessionExpired,
 )
 from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from tests.core.client_driver import Driver
@@ -337,6 +339,73 @@ def test_progress_between_refusals_counts_them_anew() -> None:
         assert command.value == "fine"
 
 
+def refuse(client: Driver, times: int) -> None:
+    """So many servers in a row cannot decode what they get, and the next gives the session."""
+    for _ in range(times):
+        client.receive(FrameType.REFUSED, "protocol", "cannot be decoded")
+        client.reconnect(sequence=0)
+
+
+def test_each_read_is_tried_three_times_before_it_ends_as_malformed() -> None:
+    client = Driver().ready()
+    for _ in range(2):
+        query = client.read(client.target(), Consistency.LINEARIZABLE)
+        client.turn()
+        refuse(client, 2)
+        assert not query.answered
+        refuse(client, 1)
+        assert query.answered
+
+
+def test_an_answer_or_a_new_session_gives_commands_three_tries_again() -> None:
+    client = Driver().ready()
+    client.do(client.target())
+    refuse(client, 2)
+    client.results(1, 20, [5, None, None])
+    client.do(client.target())
+    refuse(client, 2)
+    assert "expired" not in client.state_names
+    end(client)
+    client.session()
+    command = client.do(client.target())
+    refuse(client, 2)
+    assert not command.answered
+
+
+def test_refusals_cost_no_session_that_has_nothing_under_way() -> None:
+    client = Driver().ready()
+    refuse(client, 4)
+    assert "expired" not in client.state_names
+
+
+def test_refusals_for_other_reasons_than_malformed_frames_end_no_command() -> None:
+    client = Driver().ready()
+    command = client.do(client.target())
+    for _ in range(4):
+        client.receive(FrameType.REFUSED, "overloaded", "too many connections")
+        client.reconnect(sequence=0)
+    assert not command.answered
+
+
+@pytest.mark.parametrize(("resumes", "session_id"), [(False, 7), (True, 8)])
+def test_a_session_that_was_not_asked_for_ends_the_connection(
+    resumes: bool, session_id: int
+) -> None:
+    client = Driver().ready()
+    if resumes:
+        client.lose()
+        client.wait_for_attempt()
+        client.accept()
+    client.session(session_id)
+    assert client.disconnects == [f"SESSION {session_id}, which was not asked for"]
+
+
+def test_a_frame_that_only_clients_send_ends_the_connection() -> None:
+    client = Driver().ready()
+    client.receive(FrameType.CLOSE_SESSION, 7)
+    assert client.disconnects == ["frame type 7 is not for a client"]
+
+
 # the session's end
 
 
@@ -399,6 +468,29 @@ def test_events_and_answers_of_an_ended_session_are_passed_over() -> None:
     assert client.disconnects == []
 
 
+def test_the_end_of_another_session_is_passed_over() -> None:
+    client = Driver().ready()
+    client.receive(FrameType.SESSION_ENDED, 6, "expired", 50)
+    assert client.state_names == ["connected"]
+
+
+def test_an_answer_that_ends_the_session_tells_at_which_index() -> None:
+    client = Driver().ready()
+    client.do(client.target())
+    client.results(1, 50, None, errors=[[0, "session_expired", "it is gone", None]])
+    assert (client.states[-1].state, client.states[-1].index) == (ConnectionState.EXPIRED, 50)
+
+
+def test_a_new_session_acknowledges_nothing_of_the_old_one() -> None:
+    client = Driver().ready()
+    target = client.opened()
+    client.event(30, 0, "tick")
+    end(client)
+    client.session(session_id=60)
+    client.do(target)
+    assert client.frames(COMMANDS)[-1][:4] == (60, 1, 0, 0)
+
+
 # closing
 
 
@@ -459,6 +551,37 @@ def test_abandoning_leaves_no_operation_without_an_end() -> None:
         ClosedError,
     ]
     assert client.disconnects == ["the test ends"]
+
+
+def test_abandoning_ends_admin_requests_whether_they_were_sent_or_not() -> None:
+    client = Driver().ready()
+    sent, unsent = AdminRequest("status", ()), AdminRequest("status", ())
+    client.core.ask(sent)
+    client.turn()
+    client.core.ask(unsent)
+    client.core.abandon("enough", client.now)
+    client.turn()
+    assert set(client.admin) == {sent, unsent}
+    assert type(sent.error) is OutcomeUnknown
+
+
+def test_a_client_is_closed_once_and_then_needs_no_turn() -> None:
+    client = Driver().ready()
+    for _ in range(2):
+        client.core.close(client.now)
+        client.turn()
+    assert client.frames(FrameType.CLOSE_SESSION) == [(7,)]
+    for _ in range(2):
+        client.core.abandon("enough", client.now)
+        client.turn()
+    assert (client.state_names, client.core.due_at) == (["connected", "closed"], math.inf)
+
+
+def test_closing_waits_for_the_server_no_longer_than_the_local_deadline() -> None:
+    client = Driver().ready()
+    client.core.close(client.now)
+    client.wait(2.8)
+    assert client.state_names[-2:] == ["expired", "closed"]
 
 
 # events
@@ -786,3 +909,12 @@ def test_an_answer_with_another_number_of_values_ends_the_connection() -> None:
     client.receive(FrameType.READ_RESULTS, 1, 11, ["a", "b"], None)
     assert len(client.disconnects) == 1
     assert not query.answered
+
+
+def test_a_sequential_read_is_no_older_than_the_session_or_a_read_before_it() -> None:
+    client = Driver().ready()
+    for request_id in (1, 2):
+        client.read(client.target(), Consistency.SEQUENTIAL)
+        client.turn()
+        client.receive(FrameType.READ_RESULTS, request_id, 40, [None], None)
+    assert [fields[2] for fields in client.frames(FrameType.READ)] == [10, 40]

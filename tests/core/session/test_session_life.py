@@ -7,16 +7,18 @@ sign.
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, RESUMED, FrameType
+from folkmoot.core.client_frames import PROTOCOL_VERSION, RESUMED, STOOD_STILL, UNSERVED, FrameType
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import ConnectionLost, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.queries import AdminRequest
+from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from tests.core.client_driver import CLUSTER, Driver
@@ -84,6 +86,21 @@ def test_many_bytes_of_answers_are_acknowledged_early_too() -> None:
     assert numbers(client) == []
     client.results(2, 30, bytes(600))
     assert client.frames(KEEP_ALIVE) == [(7, 2, 0, 1)]
+
+
+def test_the_timeout_is_asked_for_in_milliseconds() -> None:
+    client = Driver(ClientConfig(session_timeout_s=2.5))
+    client.accept()
+    assert client.frames(FrameType.OPEN_SESSION) == [(b"\1" * 16, 2500, "tester")]
+
+
+def test_the_server_owes_a_new_session_no_answer_to_a_keep_alive_of_the_old_one() -> None:
+    client = Driver().ready()
+    client.wait(1.0)
+    client.receive(FrameType.SESSION_ENDED, 7, "expired", 50)
+    client.session(session_id=60)
+    client.wait(0.9)
+    assert client.frames(FrameType.READ) == [], "it is not asked whether it serves"
 
 
 # the local deadline
@@ -269,6 +286,43 @@ def test_a_turn_at_every_deadline_is_enough_and_none_is_idle() -> None:
         client.receive(FrameType.KEPT, second, 20)
 
 
+def stall(client: Driver, until: float) -> None:
+    """The client has no turn before that time."""
+    client.now = until
+    client.turn()
+
+
+def test_nothing_is_sent_under_a_session_from_its_local_deadline_on() -> None:
+    client = Driver().ready()
+    stall(client, client.core.local_deadline)
+    client.do(client.target())
+    assert [kind for kind, _ in client.sent if kind is not FrameType.READ] == [
+        FrameType.CLOSE_SESSION
+    ]
+
+
+@pytest.mark.parametrize(
+    ("went_on_at", "what", "lasted_ms"),
+    [(None, UNSERVED, 4000), (100.0, UNSERVED, 4000), (103.0, STOOD_STILL, 2500)],
+)
+def test_the_next_session_reports_once_whether_the_client_stood_still_since_its_last_sign(
+    went_on_at: float | None, what: str, lasted_ms: int
+) -> None:
+    client = Driver().ready()
+    if went_on_at is not None:
+        client.core.stood_still(went_on_at, 2.5)
+    stall(client, 104.0)
+    cause = client.states[-1].cause
+    client.receive(FrameType.SESSION_ENDED, 7, "closed", 50)
+    client.session(session_id=60)
+    client.lose()
+    client.wait_for_attempt()
+    client.accept()
+    client.session(session_id=60)
+    reports = [fields[1:] for fields in client.frames(FrameType.ADMIN)]
+    assert reports == [("report_loss", [7, b"\1" * 16, what, lasted_ms, cause])]
+
+
 # states
 
 
@@ -292,6 +346,41 @@ def test_unacknowledged_signs_of_life_suspend_although_the_connection_works() ->
     assert client.state_names == ["connected", "suspended"]
     client.receive(FrameType.KEPT, 2, 20)
     assert client.state_names == ["connected", "suspended", "connected"]
+
+
+def test_a_client_does_nothing_until_it_is_started_and_then_wants_a_turn_at_once() -> None:
+    core = SessionClient(["a:1"], ClientConfig(), Random(1), lambda: bytes(16))
+    core.tick(100.0)
+    assert core.effects(100.0).connect == []
+    core.start()
+    core.effects(100.0)
+    assert core.due_at <= 100.0
+
+
+def test_from_two_thirds_of_the_timeout_on_no_answer_but_a_sign_of_life_connects_again() -> None:
+    client = Driver().ready()
+    stall(client, 102.0)
+    client.answer_question()
+    assert client.state_names == ["connected", "suspended"]
+
+
+def test_a_sign_that_is_acknowledged_late_connects_only_for_what_is_left_of_its_time() -> None:
+    client = Driver().ready()
+    client.wait(0.125)
+    client.do(client.target())
+    stall(client, 102.0)
+    client.results(1, 20, [5, None, None])
+    client.wait(0.125)
+    assert client.state_names == ["connected", "suspended", "connected", "suspended"]
+
+
+def test_a_server_that_refuses_all_that_it_owes_is_not_doubted_for_that() -> None:
+    client = Driver().ready()
+    client.read(client.target(), Consistency.LINEARIZABLE)
+    client.turn()
+    client.receive(FrameType.READ_RESULTS, 1, 20, [None], [[0, "bad_command", "no", None]])
+    client.wait(0.9)
+    assert len(client.frames(FrameType.READ)) == 1
 
 
 # who is at the other end

@@ -1,0 +1,380 @@
+"""Where a client connects next, when, and how long it waits there."""
+
+from __future__ import annotations
+
+from collections.abc import MutableSequence
+from random import Random
+from typing import Any
+
+import pytest
+
+from folkmoot.core.client_frames import PROTOCOL_VERSION
+from folkmoot.core.config import ClientConfig
+from folkmoot.core.errors import OtherCluster, PermissionDenied, RemoteProtocolError
+from folkmoot.core.session.addresses import NEVER, Addresses, Peer
+
+OURS, OTHER = b"ours", b"other"
+
+
+class Loaded(Random):
+    """Always draws the same share of a range, and has addresses tried in their own order."""
+
+    share = 0.0
+
+    def random(self) -> float:
+        return self.share
+
+    def shuffle(self, x: MutableSequence[Any]) -> None:
+        x.reverse()
+
+
+def addresses_of(given: str = "a", share: float = 1.0, **settings: Any) -> Addresses:
+    """Each letter is an address. By default every random wait is the longest."""
+    rng = Loaded()
+    rng.share = share
+    return Addresses(list(given), ClientConfig(**settings), rng)
+
+
+def welcome(addresses: Addresses, peer: Peer, cluster: bytes = OURS, **told: Any) -> Peer:
+    """The server says that it is node 9, and knows no leader."""
+    peer.is_connected = True
+    addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, cluster, 9, 0, "", told)
+    return peer
+
+
+def served(addresses: Addresses, **told: Any) -> Peer:
+    """The next server carries the session, from time 0 on."""
+    peer = welcome(addresses, addresses.next(), **told)
+    addresses.ready(peer, 0.0)
+    return peer
+
+
+def fail(addresses: Addresses, count: int = 1, *, connects: bool = False) -> str:
+    """So many attempts fail at time 100; return where they went."""
+    tried = ""
+    for _ in range(count):
+        peer = addresses.next()
+        peer.is_connected = connects
+        addresses.failed(peer, "down", 100.0)
+        tried += peer.address
+    return tried
+
+
+# rounds
+
+
+def test_attempts_are_counted_and_numbered_from_one() -> None:
+    addresses = addresses_of()
+    assert [addresses.next().number for _ in range(3)] == [1, 2, 3]
+    assert addresses.attempts == 3
+
+
+def test_clients_with_the_same_addresses_spread_over_them() -> None:
+    clients = (Addresses("abc", ClientConfig(), Random(seed)) for seed in range(20))
+    assert {one.next().address for one in clients} == set("abc")
+
+
+@pytest.mark.parametrize(
+    ("connects", "delays_s"),
+    [(True, [0, 0.25, 0.5, 1, 1]), (False, [0, 0.25, 0.3125, 0.390625, 0.48828125])],
+)
+def test_only_a_new_round_waits_and_the_wait_grows_slower_where_nobody_listens(
+    connects: bool, delays_s: list[float]
+) -> None:
+    addresses = addresses_of("ab", reconnect_delay_s=0.25)
+    for delay_s in delays_s:
+        fail(addresses, connects=connects)
+        assert addresses.next_at == 100.0
+        fail(addresses, connects=connects)
+        assert addresses.next_at == 100.0 + delay_s
+
+
+def test_the_wait_keeps_its_bound_however_long_an_outage_lasts() -> None:
+    addresses = addresses_of()
+    fail(addresses, 1100, connects=True)  # 2 ** 1100 is no float
+    assert (addresses.next_at, addresses.patience_s) == (101.0, 2.0)
+
+
+def test_a_round_has_one_told_address_and_each_gets_its_turn() -> None:
+    addresses = addresses_of("ab")
+    addresses.unsettled(served(addresses, members=list("bxyz")), 10.0, 0.0)
+    assert fail(addresses, 12) == "bxa" + "aby" + "abz" + "abx"
+
+
+def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round() -> None:
+    addresses = addresses_of("a")
+    present = served(addresses, members=list("xyz"))
+    addresses.unsettled(present, 10.0, 0.0)
+    assert fail(addresses, 2) == "xa"
+    addresses.told_leader(present, 10.0, 2, "y")
+    leader = welcome(addresses, addresses.to_leader(present), members=list("axz"))
+    addresses.ready(leader, 10.0)
+    assert fail(addresses, 3) == "ayz"
+
+
+@pytest.mark.parametrize(("length", "is_tried"), [(0, False), (1, True), (300, True), (301, False)])
+def test_what_is_told_and_cannot_be_an_address_is_not_tried(length: int, is_tried: bool) -> None:
+    addresses = addresses_of()
+    served(addresses, members=["x" * length])
+    assert ("x" * length in [addresses.next().address for _ in range(4)]) == is_tried
+
+
+def test_members_are_refused_if_any_is_no_text() -> None:
+    with pytest.raises(RemoteProtocolError, match="no list of addresses"):
+        served(addresses_of(), members=["x", 1])
+
+
+@pytest.mark.parametrize(
+    ("sessions", "share", "leisure", "wait_s"),
+    [
+        (256, 1.0, 1.0, 0.0),
+        (256 + 2048, 1.0, 1.0, 0.5),
+        (256 + 2048, 1.0, 0.0, 0.25),
+        (256 + 2048, 0.0, 0.0, 0.0),
+        (100_000, 1.0, 1.0, 1.0),  # a fifth of the session's timeout
+    ],
+)
+def test_of_a_crowd_that_loses_its_server_who_has_least_time_comes_back_first(
+    sessions: int, share: float, leisure: float, wait_s: float
+) -> None:
+    addresses = addresses_of("ab", share)
+    addresses.failed(served(addresses, sessions=sessions), "reset", 10.0, leisure)
+    assert addresses.next_at == 10.0 + wait_s
+
+
+# patience
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "share", "doubt_s"), [(60, 0.0, 1.0), (60, 1.0, 1.25), (2.5, 0.0, 0.5)]
+)
+def test_a_server_is_trusted_for_about_a_second_and_less_where_sessions_are_short(
+    timeout_s: float, share: float, doubt_s: float
+) -> None:
+    assert addresses_of(share=share, session_timeout_s=timeout_s).doubt_s == doubt_s
+
+
+@pytest.mark.parametrize(
+    ("sessions", "patience_s"), [(10, 0.5), ("many", 0.5), (1024, 1.0), (4096, 4.0), (10**5, 12.0)]
+)
+def test_a_server_has_time_to_greet_all_other_clients_first(
+    sessions: object, patience_s: float
+) -> None:
+    addresses = addresses_of(session_timeout_s=60)
+    served(addresses, sessions=sessions)
+    assert addresses.patience_s == patience_s
+
+
+def test_patience_doubles_with_each_server_that_is_too_busy_to_greet_until_one_serves() -> None:
+    addresses = addresses_of("abcde", connect_timeout_s=60)
+    fail(addresses)
+    assert addresses.patience_s == 0.5, "one that does not listen is not busy"
+    fail(addresses, 2, connects=True)
+    assert addresses.patience_s == 2.0
+    served(addresses)
+    assert addresses.patience_s == 0.5
+
+
+def test_patience_doubles_with_a_server_that_is_given_up_before_it_gave_the_session() -> None:
+    addresses = addresses_of("ab")
+    addresses.unsettled(welcome(addresses, addresses.next()), 10.0, 0.0)
+    assert addresses.patience_s == 1.0
+
+
+@pytest.mark.parametrize(("lasted_s", "patience_s"), [(0.99, 1.0), (1.0, 0.5)])
+def test_failed_rounds_are_forgotten_once_a_connection_has_lasted_a_second(
+    lasted_s: float, patience_s: float
+) -> None:
+    addresses = addresses_of()
+    fail(addresses)
+    addresses.unsettled(served(addresses), lasted_s, 0.0)
+    assert addresses.patience_s == patience_s
+
+
+# the leader
+
+
+def following(addresses: Addresses, **told: Any) -> Peer:
+    """A server that carries the session and says, at time 0.5, that node 2 leads."""
+    present = served(addresses, **told)
+    addresses.told_leader(present, 0.5, 2, "l")
+    return present
+
+
+def test_a_client_that_has_just_begun_goes_to_the_leader_at_once() -> None:
+    addresses = addresses_of()
+    assert addresses.leader_at(following(addresses)) == 0.5
+
+
+@pytest.mark.parametrize(
+    ("leader", "address", "prefers"),
+    [(0, "l", True), (9, "a", True), (2, "", True), (2, "l", False)],
+)
+def test_a_client_stays_unless_it_prefers_a_leader_that_is_known_to_be_elsewhere(
+    leader: int, address: str, prefers: bool
+) -> None:
+    addresses = addresses_of(prefer_leader=prefers)
+    present = served(addresses)
+    addresses.told_leader(present, 0.0, leader, address)
+    assert addresses.leader_at(present) == NEVER
+
+
+@pytest.mark.parametrize(
+    ("sessions", "timeout_s", "wait_s"), [(256, 5, 1), (512, 5, 5 + 2), (512, 3600, 30 + 2)]
+)
+def test_a_crowd_goes_to_a_new_leader_only_after_a_timeout_and_then_slowly(
+    sessions: int, timeout_s: float, wait_s: float
+) -> None:
+    addresses = addresses_of(session_timeout_s=timeout_s)
+    present = following(addresses, sessions=sessions)
+    addresses.told_leader(present, 10.0, 1, "m")
+    assert addresses.leader_at(present) == 10.0 + wait_s
+
+
+def test_to_hear_of_the_same_leader_again_does_not_put_the_move_off() -> None:
+    addresses = addresses_of()
+    present = following(addresses)
+    addresses.told_leader(present, 10.0, 0, "")
+    addresses.told_leader(present, 11.0, 2, "l")
+    assert addresses.leader_at(present) == 0.5
+
+
+def test_a_leader_that_fails_is_avoided_twice_as_long_each_time_up_to_minutes() -> None:
+    addresses = addresses_of()
+    present = following(addresses)
+    for length_s in (1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300):
+        addresses.failed(addresses.to_leader(present), "down", 10.0)
+        assert addresses.leader_at(present) == 10.0 + length_s * 1.25
+    assert addresses.patience_s == 0.5, "that is no failed round: the client is served"
+
+
+def test_a_leader_that_has_served_is_not_avoided_even_when_that_connection_is_lost() -> None:
+    addresses = addresses_of()
+    present = following(addresses)
+    addresses.failed(addresses.to_leader(present), "down", 10.0)
+    leader = welcome(addresses, addresses.to_leader(present))
+    addresses.ready(leader, 10.0)
+    addresses.failed(leader, "reset", 20.0)
+    assert (addresses.leader_at(present), addresses.next_at) == (0.5, 20.0)
+
+
+@pytest.mark.parametrize(("others", "is_avoided"), [(31, True), (32, False)])
+def test_a_bounded_number_of_leaders_is_avoided(others: int, is_avoided: bool) -> None:
+    addresses = addresses_of()
+    present = following(addresses)
+    for node_id in range(2, 3 + others):
+        addresses.failed(Peer(1, "l", leads=node_id), "down", 10.0)
+    assert (addresses.leader_at(present) > 10.0) == is_avoided
+
+
+# whose servers they are
+
+
+def checked(addresses: Addresses) -> str:
+    """Where one round of checks goes, if nobody answers."""
+    tried = ""
+    while peer := addresses.to_check():
+        addresses.failed(peer, "down", 100.0)
+        tried += peer.address
+    return tried
+
+
+def test_given_addresses_that_no_member_has_are_checked_and_at_first_not_what_just_failed() -> None:
+    addresses = addresses_of("abcde")
+    fail(addresses)
+    served(addresses, members=["c"])
+    assert [checked(addresses), checked(addresses)] == ["de", "ade"]
+
+
+def test_nothing_is_checked_where_servers_do_not_tell_their_members() -> None:
+    addresses = addresses_of("ab")
+    served(addresses)
+    assert checked(addresses) == ""
+
+
+def test_another_name_of_a_member_is_checked_once() -> None:
+    addresses = addresses_of("ab")
+    present = served(addresses, members=["x"])
+    check = addresses.to_check()
+    assert check is not None
+    welcome(addresses, check, members=["x"])
+    addresses.told_members(present, ["x"])
+    assert addresses.unchecked == []
+
+
+def test_a_check_that_fails_is_no_failed_round() -> None:
+    addresses = addresses_of("ab")
+    served(addresses, members=[])
+    assert checked(addresses) == "b"
+    assert addresses.next_at < 100.0
+
+
+def test_a_check_that_is_welcomed_by_another_cluster_ends_the_client() -> None:
+    addresses = addresses_of("ab")
+    served(addresses, members=[])
+    check = addresses.to_check()
+    assert check is not None
+    with pytest.raises(OtherCluster):
+        welcome(addresses, check, OTHER)
+    assert str(addresses.why_to_end()).startswith("b belongs to another cluster")
+
+
+def test_a_client_ends_only_while_another_cluster_is_at_every_address() -> None:
+    addresses = addresses_of("ab")
+    for address in "ab":
+        assert addresses.why_to_end() is None
+        addresses.refused(Peer(1, address), OtherCluster("not yours"))
+    assert isinstance(addresses.why_to_end(), OtherCluster)
+    welcome(addresses, Peer(1, "a"))
+    assert addresses.why_to_end() is None
+
+
+def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
+    addresses = addresses_of("ab")
+    served(addresses)
+    addresses.refused(Peer(1, "a"), OtherCluster("not yours"))
+    welcome(addresses, Peer(2, "b"), OTHER, succeeds=[OURS])
+    assert addresses.cluster_id == OTHER
+    addresses.refused(Peer(3, "b"), OtherCluster("not yours"))
+    assert addresses.why_to_end() is None, "what refused the old one may well be of the new one"
+
+
+@pytest.mark.parametrize(
+    ("given", "denying", "ends"),
+    [("a", "a", True), ("abc", "ab", True), ("abcd", "ab", False), ("abc", "axy", False)],
+)
+def test_a_client_ends_when_most_of_the_given_addresses_deny_it(
+    given: str, denying: str, ends: bool
+) -> None:
+    addresses = addresses_of(given)
+    for address in denying:
+        addresses.refused(Peer(1, address), PermissionDenied("unknown token"))
+    assert isinstance(addresses.why_to_end(), PermissionDenied) == ends
+
+
+def test_denials_count_anew_once_the_client_was_served() -> None:
+    addresses = addresses_of("abc")
+    addresses.refused(Peer(1, "b"), PermissionDenied("unknown token"))
+    served(addresses)
+    addresses.refused(Peer(2, "c"), PermissionDenied("unknown token"))
+    assert addresses.why_to_end() is None
+
+
+# what is said of them
+
+
+def test_each_address_is_described_with_why_it_failed_until_it_serves() -> None:
+    addresses = addresses_of("ab")
+    fail(addresses)
+    assert addresses.describe() == "addresses: a (down), b"
+    fail(addresses)
+    served(addresses)
+    assert addresses.describe() == "addresses: b (down), a"
+
+
+def test_a_bounded_number_of_causes_is_kept_and_those_stay_up_to_date() -> None:
+    addresses = addresses_of()
+    for reason in ("down", "full"):
+        for number in range(40):
+            addresses.note(Peer(1, str(number)), reason)
+    assert addresses.describe().count("(full)") == 32

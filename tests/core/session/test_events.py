@@ -1,0 +1,68 @@
+"""The chain of a session's events, and what it makes of frames that are wrong."""
+
+from __future__ import annotations
+
+import pytest
+
+from folkmoot.core.errors import RemoteProtocolError, ResourceBroken, ResourceDeleted
+from folkmoot.core.session.events import BROKEN, DELETED, Event, EventChain, end_of_resource
+from folkmoot.core.session.resources import Target, Targets
+from folkmoot.core.unacknowledged_bytes import weight_of_events
+from folkmoot.transport.codec import pack
+
+TICK = pack([5, "tick", None])
+
+
+def chain_with_target() -> tuple[EventChain, Target]:
+    """The target is resource 5."""
+    targets = Targets()
+    target = targets.make("n", "counter", 1, {})
+    target.learn(5)
+    targets.learned(target)
+    return EventChain(targets), target
+
+
+def test_new_events_are_to_be_acknowledged_also_where_nobody_holds_their_resource() -> None:
+    (chain, target), new = chain_with_target(), list[Event]()
+    events = [pack([6, "tick", None]), TICK]
+    assert chain.receive([[10, 0, events], [10, 0, events]], new) == (2, weight_of_events(events))
+    assert new == [Event(target, 10, "tick", None)]
+
+
+def test_the_chain_of_a_new_session_begins_anew() -> None:
+    chain, _ = chain_with_target()
+    chain.receive([[10, 0, [TICK]]], [])
+    chain.session_ended()
+    with pytest.raises(RemoteProtocolError, match="0 was received last: some are missing"):
+        chain.receive([[20, 10, [TICK]]], [])
+
+
+@pytest.mark.parametrize(
+    ("kind", "payload", "is_deleted"),
+    [(DELETED, None, True), (DELETED, "a key", False), ("tick", None, False)],
+)
+def test_a_machines_own_event_does_not_delete_its_resource_whatever_it_is_called(
+    kind: str, payload: object, is_deleted: bool
+) -> None:
+    chain, target = chain_with_target()
+    chain.receive([[10, 0, [pack([5, kind, payload])]]], [])
+    assert target.deleted == is_deleted
+
+
+@pytest.mark.parametrize("batch", [7, [10, 0], [10, "0", []]])
+def test_what_is_no_batch_is_refused(batch: object) -> None:
+    with pytest.raises(RemoteProtocolError, match="a batch is"):
+        chain_with_target()[0].receive([batch], [])
+
+
+@pytest.mark.parametrize("event", ["text", pack(7), pack([5, "tick"]), pack([5, 6, None])])
+def test_a_batch_with_what_is_no_event_is_refused_as_a_whole(event: object) -> None:
+    (chain, _), new = chain_with_target(), list[Event]()
+    with pytest.raises(RemoteProtocolError, match="an event is"):
+        chain.receive([[10, 0, [TICK, event]]], new)
+    assert (new, chain.last) == ([], 0)
+
+
+def test_the_users_of_a_resource_learn_whether_it_broke_or_was_deleted() -> None:
+    assert type(end_of_resource(BROKEN, "KeyError", 10, "n")) is ResourceBroken
+    assert type(end_of_resource(DELETED, None, 10, "n")) is ResourceDeleted

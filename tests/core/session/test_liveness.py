@@ -1,0 +1,160 @@
+"""Signs of life of a session with a timeout of 30 s; doubts about a server; outages."""
+
+from __future__ import annotations
+
+import pytest
+
+from folkmoot.core.client_frames import RESUMED
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.session.addresses import NEVER
+from folkmoot.core.session.liveness import Doubt, Outage, SignsOfLife
+from folkmoot.core.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
+
+LIMITS = LimitsConfig()
+
+
+def signs_of_life() -> SignsOfLife:
+    """Of a session that was asked for at time 100."""
+    signs = SignsOfLife(0.1, LIMITS)
+    signs.begin(30.0, 100.0)
+    return signs
+
+
+# the client's signs
+
+
+def test_without_a_session_no_sign_is_due_and_there_is_no_time_to_spare() -> None:
+    signs = SignsOfLife(0.1, LIMITS)
+    assert (signs.due_at, signs.leisure(0.0)) == (NEVER, 0.0)
+    signs.forget()
+    assert signs.due_at == NEVER
+
+
+def test_silence_makes_a_sign_due_then_overdue_then_doubtful_and_ends_before_the_timeout() -> None:
+    signs = signs_of_life()
+    assert (signs.due_at, signs.doubtful_at, signs.local_deadline) == (110.0, 120.0, 127.0)
+    assert (signs.is_overdue(114.9), signs.is_overdue(115.0)) == (False, True)
+
+
+@pytest.mark.parametrize(("now", "leisure"), [(99, 1), (100, 1), (105, 0.5), (110, 0), (120, 0)])
+def test_leisure_runs_out_until_the_next_sign_is_due(now: float, leisure: float) -> None:
+    assert signs_of_life().leisure(now) == leisure
+
+
+def test_the_next_sign_is_due_a_third_of_the_timeout_after_a_keep_alive_or_a_command() -> None:
+    signs = signs_of_life()
+    signs.number_keep_alive(110.0)
+    assert signs.due_at == 120.0
+    signs.acknowledged(112.0)
+    assert signs.due_at == 122.0
+
+
+@pytest.mark.parametrize(("is_sign", "due_at"), [(False, 105.0), (True, 111.0)])
+def test_after_resuming_a_sign_is_due_soon_by_the_timeout_that_the_server_says(
+    is_sign: bool, due_at: float
+) -> None:
+    signs = signs_of_life()
+    signs.resume(60.0, 105.0, is_sign=is_sign)
+    assert (signs.due_at, signs.local_deadline) == (due_at, 154.0)
+
+
+def test_an_acknowledgement_of_resuming_counts_only_on_a_connection_that_resumed() -> None:
+    signs = signs_of_life()
+    signs.kept(RESUMED)
+    signs.asks_to_resume(105.0)
+    signs.forget()
+    signs.kept(RESUMED)
+    assert signs.local_deadline == 127.0
+    signs.asks_to_resume(106.0)
+    signs.kept(RESUMED)
+    assert signs.local_deadline == 133.0
+
+
+@pytest.mark.parametrize("what", ["events", "bytes of events", "bytes of answers"])
+def test_a_sign_is_due_at_once_when_a_small_share_of_what_servers_keep_is_exceeded(
+    what: str,
+) -> None:
+    signs = signs_of_life()
+    for _ in range(2):
+        signs.received_events(LIMITS.session_events_max // 256, 0)
+        signs.received_events(0, LIMITS.session_event_bytes_max // 256)
+        beside_bytes = 2 * RESULTS_BYTES + 10 * ANSWER_BYTES
+        signs.received_results(4, 0)
+        signs.received_results(6, LIMITS.session_result_bytes_max // 8 - beside_bytes)
+        assert signs.due_at == 110.0
+        if what == "bytes of answers":
+            signs.received_results(0, 0)
+        else:
+            signs.received_events(what == "events", what == "bytes of events")
+        assert signs.due_at < 100.0
+        signs.sent()
+
+
+def test_what_came_on_a_lost_connection_makes_no_sign_due() -> None:
+    signs = signs_of_life()
+    signs.received_events(LIMITS.session_events_max, 0)
+    signs.forget()
+    assert signs.due_at == 110.0
+
+
+# the server's signs
+
+
+def trusting() -> Doubt:
+    """A server that has 8 s for an answer, and owes none."""
+    doubt = Doubt()
+    doubt.trust(8.0)
+    return doubt
+
+
+def test_a_silent_server_is_asked_at_half_time_and_has_the_other_half_from_then_on() -> None:
+    doubt = trusting()
+    doubt.owe(100.0)
+    doubt.owe(103.0)
+    assert doubt.due_at == 104.0
+    assert doubt.ask(110.0)
+    assert (doubt.is_certain, doubt.due_at) == (False, 114.0)
+    assert not doubt.ask(114.0)
+    assert (doubt.is_certain, doubt.due_at) == (True, NEVER)
+    doubt.shown(120.0, owes=True)
+    assert (doubt.is_certain, doubt.due_at) == (False, 124.0)
+
+
+def test_new_patience_counts_for_what_is_owed_already() -> None:
+    doubt = trusting()
+    doubt.owe(100.0)
+    doubt.trust(2.0)
+    assert doubt.due_at == 101.0
+
+
+def test_what_is_long_puts_a_doubt_off_and_raises_none() -> None:
+    doubt = trusting()
+    doubt.postpone(99.0)
+    assert doubt.due_at == NEVER
+    doubt.owe(100.0)
+    doubt.postpone(103.0)
+    assert doubt.due_at == 107.0
+
+
+def test_a_server_that_owes_nothing_else_still_owes_the_answer_to_the_question() -> None:
+    doubt = trusting()
+    doubt.owe(100.0)
+    doubt.settled()
+    assert doubt.due_at == NEVER
+    doubt.ask_now(101.0)
+    assert doubt.due_at == 101.0
+    doubt.ask(101.0)
+    doubt.settled()
+    doubt.ask_now(102.0)
+    assert doubt.due_at == 105.0
+
+
+def test_an_outage_is_said_soon_and_then_ever_more_rarely_down_to_every_ten_minutes() -> None:
+    outage = Outage()
+    assert outage.due_at == NEVER
+    outage.begin(100.0)
+    assert outage.due_at == 101.75
+    for interval_s in (10, 20, 40, 80, 160, 320, 600, 600):
+        now = outage.due_at
+        outage.said(now)
+        assert outage.due_at == now + interval_s

@@ -1,0 +1,99 @@
+"""How a client's operations name their resources, and which of those are to be closed."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from folkmoot.core.client_frames import DIRECTORY, pack_operation
+from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.core.session.resources import Target, Targets, check_name
+from folkmoot.transport.codec import unpack
+
+
+def opened(targets: Targets, name: str = "n", resource_id: int = 5) -> Target:
+    target = targets.make(name, "counter", 1, {})
+    target.learn(resource_id)
+    targets.learned(target)
+    return target
+
+
+def named(target: Target) -> Any:
+    """What an operation says for its resource, with a fence as without."""
+    plain = unpack(target.head(fenced=False) + pack_operation("add", ()))
+    fenced = unpack(target.head(fenced=True) + pack_operation("add", (), (1, 2)))
+    assert plain[0] == fenced[0]
+    return plain[0]
+
+
+@pytest.mark.parametrize("name", ["", b"bytes", 7])
+def test_a_name_is_text_and_not_empty(name: object) -> None:
+    with pytest.raises(UsageError, match="must be text"):
+        check_name(name, 10)
+
+
+def test_the_length_of_a_name_is_counted_in_bytes() -> None:
+    check_name("ää", 4)
+    with pytest.raises(TooLarge, match="has 5 bytes"):
+        check_name("ääa", 4)
+
+
+@pytest.mark.parametrize(("type_name", "version"), [(int, 1), ("counter", 0), ("counter", "1")])
+def test_a_type_has_a_name_and_a_version_from_one_on(type_name: Any, version: Any) -> None:
+    with pytest.raises(UsageError):
+        Targets().make("n", type_name, version, {})
+
+
+def test_an_id_is_used_only_as_long_as_the_session_that_learned_it() -> None:
+    targets = Targets()
+    target = opened(targets)
+    assert (named(target), targets.of(5)) == (5, target)
+    targets.session_ended()
+    assert (named(target), targets.of(5)) == (["n", "counter", 1, {}], None)
+
+
+def test_the_directory_has_no_name_and_so_never_forgets_its_id() -> None:
+    directory = Targets().directory
+    directory.forget()
+    assert named(directory) == DIRECTORY
+
+
+def test_a_refusal_is_over_with_another_configuration_or_once_the_resource_is_open() -> None:
+    target = Targets().make("n", "counter", 1, {"wrong": 1})
+    target.is_refused = True
+    target.configure(2, {"right": 1})
+    assert named(target) == ["n", "counter", 2, {"right": 1}]
+    assert (target.type_version, target.is_refused) == (2, False)
+    target.is_refused = True
+    target.learn(5)
+    assert not target.is_refused
+
+
+def test_no_event_finds_a_target_that_was_deleted_or_dropped() -> None:
+    targets = Targets()
+    deleted, dropped = opened(targets, "a", 5), opened(targets, "b", 6)
+    targets.deleted(5, deleted)
+    assert targets.drop(dropped)
+    assert (targets.of(5), targets.of(6)) == (None, None)
+    assert not targets.drop(deleted), "there is nothing to close"
+
+
+def test_what_stays_open_is_not_closed_while_it_is_in_use_again_but_afterwards() -> None:
+    targets = Targets()
+    old = opened(targets)
+    targets.drop(old)
+    targets.stays_open(old)
+    new = targets.make("n", "counter", 1, {})
+    assert targets.take_open() is None
+    targets.drop(new)
+    assert [targets.take_open(), targets.take_open()] == [old, None]
+
+
+def test_nothing_stays_to_be_closed_when_the_session_has_ended() -> None:
+    targets = Targets()
+    target = opened(targets)
+    targets.drop(target)
+    targets.stays_open(target)
+    targets.session_ended()
+    assert targets.take_open() is None

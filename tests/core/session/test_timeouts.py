@@ -1,0 +1,59 @@
+"""The heap of the callers' timeouts."""
+
+from __future__ import annotations
+
+import random
+import weakref
+
+from folkmoot.core.session.addresses import NEVER
+from folkmoot.core.session.timeouts import Timeouts
+
+
+class Caller:
+    """Notes in `told` when its time has run out, and counts how often it is looked at."""
+
+    def __init__(self, at: float, told: list[float], *, is_done: bool = False) -> None:
+        self.at, self.told, self.is_done = at, told, is_done
+        self.looks = 0
+
+    @property
+    def done(self) -> bool:
+        self.looks += 1
+        return self.is_done
+
+    def run_out(self) -> None:
+        self.told.append(self.at)
+
+
+def test_the_earliest_timeout_is_due_and_who_is_done_is_not_told() -> None:
+    timeouts, told = Timeouts(), list[float]()
+    firsts = [timeouts.add(at, Caller(at, told, is_done=at == 10)) for at in (20, 30, 10)]
+    assert (firsts, timeouts.due) == ([True, False, True], 10)
+    timeouts.run(20)
+    assert (told, timeouts.due) == ([20], 30)
+    timeouts.run(30)
+    assert (told, timeouts.due) == ([20, 30], NEVER)
+
+
+def test_callers_are_told_in_order_although_those_who_are_done_were_swept_out() -> None:
+    timeouts, told = Timeouts(), list[float]()
+    for at in random.Random(1).sample(range(1500), 1500):
+        timeouts.add(at, Caller(at, told, is_done=at % 2 == 1))
+    timeouts.run(1500)
+    assert told == list(range(0, 1500, 2))
+
+
+def test_what_is_done_is_let_go_long_before_its_time_and_never_makes_up_more_than_half() -> None:
+    timeouts, kept = Timeouts(), weakref.WeakSet[Caller]()
+    for number in range(5000):
+        caller = Caller(1e9, [], is_done=number >= 1000)
+        timeouts.add(caller.at, caller)
+        kept.add(caller)
+        assert len(kept) <= 2000
+
+
+def test_sweeping_costs_each_caller_a_few_looks_however_many_wait() -> None:
+    timeouts, callers = Timeouts(), [Caller(1e9, []) for _ in range(3000)]
+    for caller in callers:
+        timeouts.add(caller.at, caller)
+    assert sum(caller.looks for caller in callers) <= 2 * len(callers)
