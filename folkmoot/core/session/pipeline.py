@@ -449,9 +449,7 @@ class Pipeline:
             # 2. it has no room for the frame, so it takes nothing from 5 on
             # 3. it expects 5 now, and the client would go on from 8: a new connection settles it
             return [], True
-        if first > self.last_sequence + 1:
-            return [], False  # about commands that have been taken back since
-        keep = max(first - 1, self._repeated)
+        keep = max(first - 1, self._repeated)  # all, if those were taken back since
         freed = []
         while self.last_sequence > keep:
             command = self.in_flight.pop()

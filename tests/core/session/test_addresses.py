@@ -115,8 +115,19 @@ def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round
 @pytest.mark.parametrize(("length", "is_tried"), [(0, False), (1, True), (300, True), (301, False)])
 def test_what_is_told_and_cannot_be_an_address_is_not_tried(length: int, is_tried: bool) -> None:
     addresses = addresses_of()
-    served(addresses, members=["x" * length])
+    addresses.unsettled(served(addresses, members=["x" * length]), 10.0, 0.0)
     assert ("x" * length in [addresses.next().address for _ in range(4)]) == is_tried
+
+
+@pytest.mark.parametrize(("different", "is_kept"), [(1, True), (31, True), (32, False)])
+def test_a_told_address_is_forgotten_for_newer_ones_and_not_for_one_that_is_told_often(
+    different: int, is_kept: bool
+) -> None:
+    addresses = addresses_of()
+    present = served(addresses, members=["x"])
+    for number in range(40):
+        addresses.told_members(present, [str(number % different)])
+    assert ("x" in fail(addresses, 100)) == is_kept
 
 
 def test_members_are_refused_if_any_is_no_text() -> None:

@@ -102,6 +102,24 @@ def test_a_transaction_larger_than_the_window_leaves_whole_and_says_what_it_is()
     assert str(marker.error).startswith("the transaction on <counter 'a' 5>, <counter 'b' 6>: ")
 
 
+@pytest.mark.parametrize(("greeting_s", "share"), [(0.01, 0.5), (0.4, 1.0)])
+@pytest.mark.parametrize("resumes", [False, True])
+def test_a_slow_answer_narrows_the_window_unless_the_session_was_slow_to_come_as_well(
+    resumes: bool, greeting_s: float, share: float
+) -> None:
+    client = Driver()
+    if resumes:
+        client.ready().wait(0.5)
+        client.lose()
+    client.accept()
+    client.now += greeting_s
+    client.session()
+    client.do(client.target())
+    client.now += 1.0
+    client.results(1, 20, [5, None, None])
+    assert client.core.pipeline.pace_bytes == pytest.approx(share * WINDOW_BYTES)
+
+
 def test_tiny_commands_fill_the_window_too() -> None:
     """Reproduces a machine of 2 ms a command, of which no answer came within half a second."""
     client = Driver().ready()

@@ -17,6 +17,7 @@ from folkmoot.core.errors import OtherCluster, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import Consistency
+from folkmoot.transport.codec import pack
 from tests.core.client_driver import CLUSTER, Driver
 
 TWO = ("a:1", "b:1")
@@ -217,6 +218,17 @@ def test_what_comes_on_a_connection_that_was_given_up_is_not_taken_for_the_leade
 
 def test_a_client_at_the_leader_has_nothing_to_look_for() -> None:
     assert ready().core.connector.deadline(may_move=True) == NEVER
+
+
+def test_a_leader_that_steps_down_while_it_is_tried_is_left_for_the_next() -> None:
+    client = ready()
+    follow(client)
+    client.trial_welcomed()
+    client.trial_receives(FrameType.LEADER, 3, "lead-3:1")
+    client.trial_serves()
+    client.session(timeout_ms=5000)
+    serve(client, 1.0)
+    assert "lead-3:1" in client.connecting
 
 
 # away from a server that does not serve
@@ -452,6 +464,22 @@ def test_the_way_to_the_leader_is_given_up_when_any_server_is_needed() -> None:
     assert client.trial == "lead:1"
     client.wait(MOST_S - 0.9)
     assert client.disconnects == ["any server will do"]
+    assert client.trial in TWO
+
+
+def test_a_server_that_is_silent_after_a_keep_alive_is_named_and_tried_last() -> None:
+    client = ready("a:1")
+    client.receive(FrameType.MEMBERS, ["b:1"])
+    client.wait(5 / 3 + MOST_S)
+    assert client.connecting == ["a:1", "b:1"]
+    assert "a:1 (it does not answer)" in client.core.connector.describe()
+
+
+def test_an_attempt_that_takes_the_place_of_a_lost_connection_is_not_waited_for_for_ever() -> None:
+    client = ready()
+    follow(client)
+    client.lose()
+    client.wait(MOST_S)
     assert client.trial in TWO
 
 
@@ -704,6 +732,39 @@ def test_a_server_whose_limits_make_no_sense_is_left() -> None:
     client = Driver()
     client.accept(limits={"session_window": 0})
     assert "limits make no sense" in client.disconnects[0]
+
+
+def test_a_given_address_that_turns_out_to_be_of_this_cluster_is_only_asked() -> None:
+    client = Driver(addresses=TWO).ready(limits={"members": []})
+    client.trial_welcomed(leader=1)
+    assert client.disconnects == ["it belongs to this cluster"]
+    assert [kind for kind, _ in client.trial_sent] == [FrameType.HELLO]
+
+
+def test_a_welcome_may_come_in_pieces() -> None:
+    client = Driver()
+    client.connected()
+    client.core.receiving(client.core.connector.number, 10, client.now)
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", {})
+    assert client.frames(FrameType.OPEN_SESSION)
+
+
+def test_what_comes_behind_a_refusal_is_passed_over() -> None:
+    client = Driver()
+    client.connected()
+    refusal = (FrameType.REFUSED, 0, pack(["overloaded", "too many connections"]))
+    client.hear([refusal, refusal])
+    client.turn()
+    assert client.disconnects == ["refused: too many connections"]
+
+
+def test_a_turn_at_exactly_the_time_that_the_client_asks_for_does_what_is_due() -> None:
+    """Else a loop on a virtual clock would spin. Here all servers fall silent."""
+    client = ready()
+    while client.now < 110.0:
+        assert client.core.due_at > client.now
+        client.now = client.core.due_at
+        client.turn()
 
 
 # what the application is told

@@ -10,7 +10,7 @@ import pytest
 from folkmoot.core.client_frames import PART_BYTES
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConditionFailed, RemoteProtocolError, ResourceDeleted
-from folkmoot.core.session.congestion import COMMAND_BYTES, WINDOW_BYTES
+from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.resources import Target, Targets
 from tests.core.client_driver import decode_sent
@@ -97,6 +97,13 @@ def test_a_command_of_many_parts_counts_by_them_and_any_other_by_its_bytes() -> 
     assert (many.size_bytes, few.size_bytes) == (10 * PART_BYTES, len(few.body))
 
 
+def test_a_frame_is_full_with_the_parts_of_its_commands_however_few_bytes_they_have() -> None:
+    pipeline = pipeline_of(frame_bytes=15 * PART_BYTES)
+    for name in "ab":
+        pipeline.issue(Command(unopened(), name, ([[]] * 9,)))
+    assert send(pipeline) == ["a", "b"]
+
+
 def test_the_window_of_bytes_is_used_to_the_last_and_what_is_answered_makes_room() -> None:
     pipeline = pipeline_of(2 * SIZE)
     assert send(pipeline, "a b c d") == ["ab"]
@@ -178,6 +185,18 @@ def test_an_answer_by_name_without_an_id_is_refused(value: object) -> None:
         answered_by_name(value)
 
 
+@pytest.mark.parametrize("resource_id", [1, 5])
+def test_each_session_learns_the_id_anew_and_other_answers_leave_it_alone(resource_id: int) -> None:
+    pipeline, target = pipeline_of(), unopened()
+    for _ in range(2):
+        for value in ([resource_id, None, None], "by id"):
+            pipeline.issue(*commands("a", target))
+            send(pipeline)
+            pipeline.answer(pipeline.low_water + 1, 50, [value], None, [])
+            assert (target.known, target.id) == (True, resource_id)
+        target.forget()
+
+
 def test_an_answer_by_name_with_id_zero_teaches_nothing() -> None:
     command = answered_by_name([0, "value", None])
     assert (command.value, command.target.known) == ("value", False)
@@ -215,6 +234,15 @@ def test_only_an_error_that_says_so_deletes_a_target_and_never_the_directory() -
 
 
 # the pace
+
+
+def test_each_command_counts_in_the_pace_beside_its_bytes() -> None:
+    pipeline = pipeline_of()
+    pipeline.pace_bytes = 50 * (SIZE + COMMAND_BYTES)
+    assert send(pipeline, "a " * 300) == ["a" * 50]
+    answer(pipeline, 50)
+    pipeline.answered(0.001)
+    assert send(pipeline) == ["a" * 50 * GROWTH]
 
 
 def test_the_pace_follows_the_fastest_answer_of_the_connection() -> None:
@@ -284,6 +312,13 @@ def test_a_refusal_of_what_was_taken_back_already_changes_nothing() -> None:
     assert [pipeline.refused(first) for first in (2, 3)] == [([], False), ([], False)]
 
 
+def test_a_refusal_of_the_command_that_was_answered_last_frees_no_sequence() -> None:
+    pipeline = pipeline_of()
+    send(pipeline, "a b")
+    answer(pipeline)
+    assert pipeline.refused(1) == ([], True)
+
+
 def test_a_refusal_does_not_pass_over_what_is_still_to_be_sent_again() -> None:
     pipeline = pipeline_of()
     send(pipeline, "a b")
@@ -309,3 +344,13 @@ def test_the_next_session_inherits_nothing() -> None:
     freed, again = pipeline.refused(1)
     assert (len(freed), again) == (2, False), "these were not sent on an earlier connection"
     assert pipeline.end() == ([], [])
+
+
+def test_an_answer_in_the_next_session_is_no_answer_to_a_frame_of_the_last() -> None:
+    pipeline = pipeline_of()
+    send(pipeline, "a", 100.0)
+    send(pipeline, "b", 101.0)
+    pipeline.end()
+    send(pipeline, "c", 200.0)
+    answer(pipeline)
+    assert pipeline.answered(201.0) == 200.0

@@ -138,6 +138,11 @@ def test_a_frame_with_any_read_behind_a_refused_command_is_asked_again_in_its_pl
     assert asked(reads, 2) == ["abc"]
 
 
+def test_a_linearizable_read_waits_for_no_command_of_its_session() -> None:
+    ((_, fields),) = decode_sent(*reads_of(1).take_frames(3, 3, 40))
+    assert fields[1:4] == ("linearizable", 0, 0)
+
+
 def test_the_end_returns_each_read_without_an_answer_once() -> None:
     reads, sent, unsent = Reads(1024, LimitsConfig()), query("a"), query("b")
     reads.issue(sent, 0)

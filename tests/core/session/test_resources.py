@@ -39,7 +39,7 @@ def test_the_length_of_a_name_is_counted_in_bytes() -> None:
         check_name("ääa", 4)
 
 
-@pytest.mark.parametrize(("type_name", "version"), [(int, 1), ("counter", 0), ("counter", "1")])
+@pytest.mark.parametrize(("type_name", "version"), [(7, 1), ("counter", 0), ("counter", "1")])
 def test_a_type_has_a_name_and_a_version_from_one_on(type_name: Any, version: Any) -> None:
     with pytest.raises(UsageError):
         Targets().make("n", type_name, version, {})

@@ -400,6 +400,16 @@ def test_a_session_that_was_not_asked_for_ends_the_connection(
     assert client.disconnects == [f"SESSION {session_id}, which was not asked for"]
 
 
+def test_a_refusal_before_the_session_is_resumed_ends_no_command() -> None:
+    client = Driver().ready()
+    command = client.do(client.target())
+    client.lose()
+    client.wait_for_attempt()
+    client.accept()
+    client.receive(FrameType.REFUSED_COMMANDS, 1, "overloaded", "no room")
+    assert not command.answered, "the last server may have taken it"
+
+
 def test_a_frame_that_only_clients_send_ends_the_connection() -> None:
     client = Driver().ready()
     client.receive(FrameType.CLOSE_SESSION, 7)
@@ -575,6 +585,14 @@ def test_a_client_is_closed_once_and_then_needs_no_turn() -> None:
         client.core.abandon("enough", client.now)
         client.turn()
     assert (client.state_names, client.core.due_at) == (["connected", "closed"], math.inf)
+
+
+def test_a_closed_client_does_not_expire_when_its_connection_ends_late() -> None:
+    client = Driver().ready()
+    client.core.abandon("enough", client.now)
+    client.wait(10.0)
+    client.lose()
+    assert client.state_names == ["connected", "closed"]
 
 
 def test_closing_waits_for_the_server_no_longer_than_the_local_deadline() -> None:
@@ -918,3 +936,10 @@ def test_a_sequential_read_is_no_older_than_the_session_or_a_read_before_it() ->
         client.turn()
         client.receive(FrameType.READ_RESULTS, request_id, 40, [None], None)
     assert [fields[2] for fields in client.frames(FrameType.READ)] == [10, 40]
+
+
+def test_a_sequential_read_is_no_older_than_the_answer_to_a_command() -> None:
+    client = Driver().ready()
+    client.read(client.opened(), Consistency.SEQUENTIAL)
+    client.turn()
+    assert client.frames(FrameType.READ)[0][2] == 20

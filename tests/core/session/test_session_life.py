@@ -7,6 +7,7 @@ sign.
 
 from __future__ import annotations
 
+import math
 from random import Random
 from typing import Any
 
@@ -101,6 +102,12 @@ def test_the_server_owes_a_new_session_no_answer_to_a_keep_alive_of_the_old_one(
     client.session(session_id=60)
     client.wait(0.9)
     assert client.frames(FrameType.READ) == [], "it is not asked whether it serves"
+
+
+def test_events_are_acknowledged_early_by_the_limit_that_the_server_has_told() -> None:
+    client = Driver().ready(limits={"session_events_max": 256})
+    client.event(30, 0, "one", "two")
+    assert numbers(client) == [1]
 
 
 # the local deadline
@@ -348,13 +355,14 @@ def test_unacknowledged_signs_of_life_suspend_although_the_connection_works() ->
     assert client.state_names == ["connected", "suspended", "connected"]
 
 
-def test_a_client_does_nothing_until_it_is_started_and_then_wants_a_turn_at_once() -> None:
+def test_a_client_does_nothing_until_it_is_started_and_then_connects_at_once() -> None:
     core = SessionClient(["a:1"], ClientConfig(), Random(1), lambda: bytes(16))
-    core.tick(100.0)
-    assert core.effects(100.0).connect == []
+    core.tick(0.0)
+    assert (core.effects(0.0).connect, core.local_deadline) == ([], math.inf)
     core.start()
-    core.effects(100.0)
-    assert core.due_at <= 100.0
+    core.effects(0.0)
+    core.tick(0.0)
+    assert core.effects(0.0).connect == [(1, "a:1")]
 
 
 def test_from_two_thirds_of_the_timeout_on_no_answer_but_a_sign_of_life_connects_again() -> None:
@@ -459,6 +467,14 @@ def test_an_admin_request_that_was_sent_is_never_sent_twice() -> None:
     assert isinstance(request.error, OutcomeUnknown)
     client.reconnect(sequence=0)
     assert len(client.frames(FrameType.ADMIN)) == 1
+
+
+def test_an_admin_request_waits_for_a_server_that_has_greeted() -> None:
+    client = Driver()
+    client.connected()
+    client.core.ask(AdminRequest("status", ()))
+    client.turn()
+    assert client.frames(FrameType.ADMIN) == []
 
 
 # whatever comes
