@@ -5,16 +5,24 @@ among them: a tenth of a second and more in which the loop stands still. The ser
 cycles (a closed connection is tested for it), so it looks for them rarely; and what was restored at
 the start is set aside and never looked at again.
 
+The C library keeps what a burst has freed, scattered between what is in use, and so a server under
+an even load would seem to grow for an hour. It is told to give that back.
+
 Only for a process that is all ours. An embedded node leaves the collector to the application.
 """
 
 from __future__ import annotations
 
 import gc
+import sys
 
 FULL_EVERY = 1000
 """Full collections come after so many of the middle generation: some millions of objects made and
 not freed."""
+GIVE_BACK_S = 30.0
+GIVE_BACK_BYTES_MAX = 512 << 20
+"""A process that has been larger gives nothing back, as all its threads wait meanwhile: 2 ms as a
+rule, and 60 ms at this size if every other block is free."""
 
 
 def collect_rarely() -> None:
@@ -27,3 +35,24 @@ def set_aside() -> None:
     """Set everything aside that is there now. Call it when the state has been restored."""
     gc.collect()
     gc.freeze()
+
+
+async def keep_giving_back() -> None:
+    """Call `give_back` from time to time, until cancelled."""
+    import anyio
+
+    while True:
+        await anyio.sleep(GIVE_BACK_S)
+        give_back()
+
+
+def give_back() -> bool:
+    """Return free pages to the system, where the C library is glibc; say whether there were any."""
+    if sys.platform != "linux":
+        return False
+    import ctypes
+    import resource
+
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    most_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
+    return trim is not None and most_bytes <= GIVE_BACK_BYTES_MAX and bool(trim(0))

@@ -20,7 +20,7 @@ import attrs
 import click
 
 from folkmoot.cli.exits import CannotStart, ExitCode, failure_of, leaves
-from folkmoot.cli.garbage_collector import collect_rarely, set_aside
+from folkmoot.cli.garbage_collector import collect_rarely, keep_giving_back, set_aside
 from folkmoot.cli.invocation import typed
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliCommand, Options
@@ -297,6 +297,7 @@ async def serve(
             set_aside()
             _log_start(node)
             tasks.start_soon(_log_changes, node)
+            tasks.start_soon(keep_giving_back)
             tasks.start_soon(_stop_on_signal, node)
             await node.wait_stopped()
             tasks.cancel_scope.cancel()

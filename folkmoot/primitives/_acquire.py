@@ -266,7 +266,7 @@ class Claims:
     def _add(self, holding: Holding, waits: bool) -> OpenClaim:
         task = (ref(caller()), holding.cursor)
         has_one = holding.words.is_exclusive and task in self._tasks and not CHOICE.get()
-        if has_one and waits:
+        if has_one and waits and not holding.resource.client.is_overdue():  # else both are lost
             raise UsageError(
                 f"{holding.title} is held or awaited by this task or thread already, which would "
                 "wait for itself"
@@ -285,6 +285,8 @@ class Claims:
         if kind in LAST_EVENTS:
             for claim in list(self._claims.values()):
                 title = claim.holding.title
+                if claim.call is not None and claim.call.outlives(index):
+                    claim.holding.send_withdraw(claim.holding.resource.successor())
                 _end(claim, Ending(kind, index), end_of_resource(kind, payload, index, title))
             return
         if kind not in ("grant", "timed_out", "ended", "revoked"):

@@ -54,7 +54,6 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
-from folkmoot.core.loop_clock import loop_clock
 from folkmoot.core.usage_hints import instead, left_elsewhere
 from folkmoot.core.wakeup import Waiter
 from folkmoot.transport.backend import running_task
@@ -226,7 +225,6 @@ class Holding:
         """The command on its way that gives it back as a part of a transaction."""
         self._was_returned = False
         self._claims = claims
-        self._clock = loop_clock()
 
     @property
     def title(self) -> str:
@@ -251,7 +249,7 @@ class Holding:
         ending = self.ending
         if ending is not None or self.released is not None:
             return ending
-        late = self.counts and self._clock() >= self.resource.client.local_deadline
+        late = self.counts and self.resource.client.is_overdue()
         # Between the two looks the loop (of another thread) may have noted a more precise cause.
         return self.ending or (Ending("expired") if late else None)
 
@@ -347,10 +345,14 @@ class Holding:
     def revoke(self, ending: Ending) -> None:
         """It is to be given back, once its body has ended."""
         self._end(ending)
-        if self.body is None and self.counts:
-            self.counts = False
-            self.released = self._send_release()
-            self.forget()
+        if self.task is None and self.counts:
+            self.let_go()
+
+    def let_go(self) -> None:
+        """Release, and do not wait for the answer."""
+        self.counts = False
+        self.released = self._send_release()
+        self.forget()
 
     def keep(self, ending: Ending) -> None:
         """Its body is to end, and then it is decided what becomes of it."""
@@ -363,9 +365,7 @@ class Holding:
         if was_kept:
             self.ending = ending
         if was_kept and self.task is None and self.counts:
-            self.counts = False
-            self.released = self._send_release()
-            self.forget()
+            self.let_go()
 
     def forget(self) -> None:
         """Nothing more can happen to it. Idempotent."""
@@ -376,9 +376,9 @@ class Holding:
         if self.task is not None:
             self.end_body()
 
-    def send_withdraw(self) -> Call[Any]:
+    def send_withdraw(self, resource: ResourceHandle | None = None) -> Call[Any]:
         """End the claim, whether it waits or is granted by now."""
-        return Insistent(self.resource, self.words.withdraw, *self._claimed()).issue()
+        return Insistent(resource or self.resource, self.words.withdraw, *self._claimed()).issue()
 
     def how_to_release(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return the command that gives it back, and its arguments."""

@@ -96,6 +96,8 @@ class Subscription(Generic[M]):
         self._buffer_max = integer(buffer, "buffer", 1)
         self._size_bytes = 0
         self._is_behind = since is not None
+        self._wants_retained = since == 0
+        """Whether the first page is still to be read, and nothing before it counts as missed."""
         self._is_cut = True
         self._is_open = self._was_entered = self._is_reading = False
         self._since = 0
@@ -151,7 +153,7 @@ class Subscription(Generic[M]):
     def restart(self, since: int) -> None:
         """Go on above another revision."""
         self._position = since
-        self._is_behind = True
+        self._is_behind, self._wants_retained = True, False
         self._page.clear()
 
     def __aiter__(self) -> Self:
@@ -176,7 +178,9 @@ class Subscription(Generic[M]):
         while self._is_open:
             if self._page:
                 return self._deliver(self._page.popleft())
-            if self._end is None and (self._is_cut or self._is_behind):
+            if self._is_cut or self._is_behind:
+                if self._end is not None:
+                    raise self._end  # what is buffered lies behind a hole
                 gap = await self._catch_up()
                 if gap is not None:
                     return gap
@@ -217,10 +221,9 @@ class Subscription(Generic[M]):
         self._page.extend(page)
         if (page[-1][0] if page else floor) < head and head > position:
             self._is_behind = True
-        if floor <= position:
-            return None
-        self._position = floor
-        return Gap(position, floor) if position else None  # 0 asked for what there is
+        wanted_retained, self._wants_retained = self._wants_retained, False
+        self._position = max(floor, position)
+        return None if floor <= position or wanted_retained else Gap(position, floor)
 
     async def _begin(self) -> None:
         """Subscribe: all messages after that come as events."""

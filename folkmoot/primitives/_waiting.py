@@ -19,6 +19,7 @@ from folkmoot.core.errors import (
     CommandError,
     OperationTimeout,
     OutcomeUnknown,
+    ResourceDeleted,
     SessionExpired,
     StorageFull,
 )
@@ -98,8 +99,10 @@ class _Requests:
                 answer = await self._last_answer(call, request, waiter, asks=left_s == 0)
             may_wait = False
             return None if answer is None else (answer[0], answer[1])
-        except (CommandError, StorageFull, SessionExpired, OutcomeUnknown):
+        except (CommandError, StorageFull, SessionExpired, OutcomeUnknown) as error:
             may_wait = False  # without the session, nothing waits
+            if isinstance(error, ResourceDeleted) and call.outlives(error.data):
+                Insistent(resource.successor(), self._abandon, request).issue()
             raise
         finally:
             del self._waiters[request]

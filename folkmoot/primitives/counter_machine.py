@@ -144,6 +144,11 @@ class CounterMachine(WaitingMachine):
         empty._value = self._value
         return all(name in ("add", "set", "compare_and_set") for name, _ in commands)
 
+    @property
+    def stays_until(self) -> int:
+        """For ever, if it has bounds: a client that names none would make it anew without them."""
+        return 0 if (self._low, self._high) == (INT_MIN, INT_MAX) else INT_MAX
+
     def is_empty(self) -> bool:
         """Say whether the counter has its first value, and nobody waits."""
         return self._value == self._initial and not self._waits

@@ -316,8 +316,10 @@ class Queue(Proxy, Generic[V]):
     async def get(self, *, timeout: Duration | None = None) -> V:
         """Take the next item, acknowledge it, and return its value.
 
-        If this process dies in between, the item is done for the cluster: `take` is safer. With a
-        `timeout` of 0, WouldBlock is raised where there is none.
+        Cancelled, it takes nothing. If this process dies before it has used the value, the item
+        is gone: `take` is safer. The acknowledgement is not waited for; if the session ends before
+        that arrives, the item comes again. With a `timeout` of 0, WouldBlock is raised where there
+        is none.
         """
         try:
             task = await self.obtain(timeout=timeout)
@@ -328,7 +330,11 @@ class Queue(Proxy, Generic[V]):
         return await self._got(task)
 
     async def _got(self, task: Task[V]) -> V:
-        await task.release()
+        """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
+        if task.held and self._client.leaving is None:
+            task._holding.let_go()  # noqa: SLF001 - of this module
+        else:
+            await task.release()
         return task.value
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:

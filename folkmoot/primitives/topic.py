@@ -415,6 +415,8 @@ class Consumer(Generic[V]):
         before = self._holding
         if before is not None and before.ending is not None and before.ending.cause == "deleted":
             raise ResourceDeleted(f"{before.title} was deleted")
+        if self._since == 0 and before is None:  # all that is retained: the rest is no gap
+            (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
         self._holding = holding = await self._obtain()
         token, acknowledged = holding.answer
         at = acknowledged if token else holding.note

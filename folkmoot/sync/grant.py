@@ -112,6 +112,8 @@ class Grant:
     def __enter__(self) -> Self:
         self.check()
         self._entered = self._body.enter()
+        if not self.held:  # revoked just before it had a body, it may have passed on already
+            self.__exit__(None, None, None)
         return self
 
     def __exit__(

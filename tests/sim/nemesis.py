@@ -242,10 +242,12 @@ class Nemesis:
             return
         raft, lacking = leader.raft, leader.replica.member_changes.lacking
         # Who comes back is taken in as a newcomer would be.
-        refused = {
-            node_id
-            for node_id, one in self.world.members.items()
-            if node_id not in raft.configuration.members and lacking(*known_by(one.release))
+        away = {
+            i: one for i, one in self.world.members.items() if i not in raft.configuration.members
+        }
+        refused = {i for i, one in away.items() if lacking(*known_by(one.release))}
+        self.world.newcomers.back_with_new_release |= {
+            i for i in (*voters, *learners) if i in away and away[i].has_new_release
         }
         voters, learners = ([i for i in ids if i not in refused] for ids in (voters, learners))
         followers = raft.status()["progress"]

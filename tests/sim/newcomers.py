@@ -36,6 +36,8 @@ class Newcomers:
         self._rng = world.random("newcomers")
         self.with_new_release: set[bytes] = set()
         """The directories of those who have it. The others try with the old one first."""
+        self.back_with_new_release: set[NodeId] = set()
+        """Those that had left, and have asked with it to be taken in again."""
 
     @property
     def is_awaited(self) -> bool:

@@ -66,6 +66,16 @@ def test_a_call_leaves_nothing_to_the_garbage_collector(cluster: folkmoot.sync.C
         gc.enable()
 
 
+def test_a_grant_without_a_body_passes_on_when_it_is_revoked(
+    cluster: folkmoot.sync.Cluster,
+) -> None:
+    """Reproduces a lock that stayed held, and that `release` could not free."""
+    grant = cluster.lock("short").acquire(ttl=0.01)
+    assert grant.lost.wait(30)
+    with cluster.lock("short").hold(timeout=5) as held:
+        assert held.token > grant.token
+
+
 def test_a_body_hears_of_a_lost_lock_in_every_way(
     cluster: folkmoot.sync.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

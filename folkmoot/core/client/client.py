@@ -48,7 +48,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.loop_clock import loop_clock
 from folkmoot.core.session.addresses import NEVER
-from folkmoot.core.session.effects import SessionEffects, StateChange
+from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import SentOperation
 from folkmoot.core.session.resources import Target, check_name
@@ -140,6 +140,7 @@ class Client:
         self._tasks: TaskGroup | None = None
         self._due = NEVER
         self._turned_at = NEVER
+        self._overdue: ClientSession | None = None
         self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
         self._failure: Exception | None = None
         self._running = False
@@ -234,16 +235,18 @@ class Client:
         session = self.core.session
         return 0 if session.doomed else session.id
 
-    @property
-    def local_deadline(self) -> float:
-        """When everything that the session owns must be taken as lost, on `anyio.current_time`'s
-        clock.
+    def is_overdue(self) -> bool:
+        """Whether the local deadline has passed, so that all that the session owns is lost.
 
-        It moves on with every acknowledged sign of life; infinity while there is no session. Raises
-        UsageError in a fork: what its parent holds is not the child's.
+        Any thread may ask, also before the loop has noticed. Once it was said it stays true, and
+        the session ends, even if an answer that was waiting would have moved the deadline on.
+        Raises UsageError in a fork: what its parent holds is not the child's.
         """
-        self.check_process()
-        return self.core.local_deadline
+        self._home.check_process()
+        session = self.core.session
+        if self._now() >= self.core.local_deadline:
+            self._overdue = session
+        return self._overdue is session
 
     @property
     def directory(self) -> ResourceHandle:
@@ -543,6 +546,8 @@ class Client:
         attachments = self._attachments
         if attachments.inbox or now >= attachments.look_at:
             attachments.feed(core, now)
+        if self._overdue is core.session:
+            core.deadline_passed(now)
         if now >= core.due_at:
             core.tick(now)
         if now >= self._timeouts.due:

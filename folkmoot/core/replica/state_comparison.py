@@ -140,7 +140,8 @@ class StateComparison:
                 continue
             known = self._differing.get(resource_id, set())
             if digest == other:
-                known.discard(member)
+                if known and not _is_large(resources[resource_id]):  # equal sizes prove nothing
+                    known.discard(member)
             elif member not in known and (known or len(self._differing) < DIFFERING_MAX):
                 self._differing[resource_id] = known | {member}
                 self._replica.trace(StatesDiffer(resources[resource_id].describe(), member, index))
@@ -163,6 +164,13 @@ def _covers(window: Digests, resource_id: int) -> bool:
         return True  # these are all that it has
     first, *_, last = window
     return first < resource_id < last if first < last else not last < resource_id < first
+
+
+def _is_large(resource: Resource) -> bool:
+    try:
+        return (resource.machine.snapshot_bytes or 0) > STATE_BYTES_MAX
+    except Exception:  # noqa: BLE001 - as in `_digest`
+        return True
 
 
 def _digest(resource: Resource) -> bytes:

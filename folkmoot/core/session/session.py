@@ -250,8 +250,8 @@ class SessionClient:
         if now < self.due_at or not self._running:
             return
         self._is_looked_at = True
-        if self.session.owns and now >= self.signs.local_deadline:
-            self._doom("no sign of life was acknowledged until the local deadline", now)
+        if now >= self.local_deadline:
+            self.deadline_passed(now)
         # A session that is CONNECTED and not bound is on its way to a server that serves.
         if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
@@ -263,6 +263,11 @@ class SessionClient:
             self.abandon(str(why), now)
         if self._running:
             self.connector.tick(now, is_bound=self.bound, may_move=self._may_move)
+
+    def deadline_passed(self, now: float) -> None:
+        """End the session for the application, unless it is over already."""
+        if self._running and self.session.owns:
+            self._doom("no sign of life was acknowledged until the local deadline", now)
 
     @property
     def _may_move(self) -> bool:

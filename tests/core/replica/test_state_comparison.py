@@ -320,6 +320,16 @@ def test_of_a_large_resource_only_the_size_is_read() -> None:
     assert not Cell.read
 
 
+def test_equal_sizes_do_not_end_an_alarm() -> None:
+    world = cluster()
+    cell(world, 2).value = "flipped"
+    rounds(world, 2)
+    for node_id in world.members:
+        cell(world, node_id).size_bytes = state_comparison.STATE_BYTES_MAX + 1
+    rounds(world, 2)
+    assert alarms(world)[2] == [[1, 3]]
+
+
 def test_one_that_was_slow_to_read_rests_for_a_while(monkeypatch: Any) -> None:
     monkeypatch.setattr(state_comparison, "SLOW_S", 0.0)
     monkeypatch.setattr(state_comparison, "REST_MS", 5 * ROUND_MS)

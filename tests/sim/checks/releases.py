@@ -43,6 +43,7 @@ class OneVersionAtATime(Checker):
             self.members = {*members}
             # A newcomer has run its release when it asks, before it has an id.
             self.upgraded |= {i for i, one in members.items() if one.directory_id in asked}
+            self.upgraded |= self.world.newcomers.back_with_new_release
         if version < self.version:
             self.fail(f"the version falls to {version} at {index}")
         if version > self.version:
