@@ -186,6 +186,18 @@ def test_overload_takes_two_seconds_with_over_a_tenth_more_issued_than_answered(
     assert congestion.is_overload == is_overload
 
 
+def test_a_queue_that_waits_for_a_connection_is_no_overload() -> None:
+    client = Driver().ready(limits={"session_window": 1})
+    target = client.opened()
+    for _ in range(6):
+        for _ in range(3):
+            client.do(target)
+        answer_all(client, 0.5)
+    assert client.core.pipeline.is_overloaded
+    client.lose()
+    assert not client.core.pipeline.is_overloaded
+
+
 @in_virtual_time
 async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -> None:
     async with world(limits=LimitsConfig(session_window=1)) as (client, server, _):

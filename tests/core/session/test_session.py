@@ -595,6 +595,27 @@ def test_a_closed_client_does_not_expire_when_its_connection_ends_late() -> None
     assert client.state_names == ["connected", "closed"]
 
 
+def test_a_session_that_is_over_does_not_expire_again_when_its_deadline_is_noticed_late() -> None:
+    doomed, closed = Driver().ready(), Driver().ready()
+    doomed.wait(2.8)
+    closed.core.abandon("enough", closed.now)
+    for client in (doomed, closed):
+        client.core.deadline_passed(client.now)
+        client.turn()
+    assert [one.state_names.count("expired") for one in (doomed, closed)] == [1, 0]
+
+
+def test_a_client_that_cannot_go_on_says_why_once() -> None:
+    client = Driver()
+    client.connected()
+    client.receive(FrameType.REFUSED, "permission_denied", "unknown token")
+    client.lose()
+    assert (client.warnings, client.state_names) == (
+        ["this client ends: unknown token"],
+        ["closed"],
+    )
+
+
 def test_closing_waits_for_the_server_no_longer_than_the_local_deadline() -> None:
     client = Driver().ready()
     client.core.close(client.now)
