@@ -135,6 +135,12 @@ class Server:
 
         Raises StorageError or MachineFault when the server must stop.
         """
+        try:
+            await self._serve(task_status)
+        finally:  # also where closing the log fails: `stop` waits for this, shielded
+            self._stopped.set()
+
+    async def _serve(self, task_status: TaskStatus[None]) -> None:
         self.wakeup = Wakeup()
         store = LogStore.open(self._files, self.config.storage, await self._identity())
         self.config = self.config.as_node(store.identity.node_id)
@@ -165,7 +171,6 @@ class Server:
             if trail is not None:
                 trail.close()
             self.disk.close()
-            self._stopped.set()
 
     def _begin_audit(self) -> AuditTrail | None:
         if not self.config.audit.directory:

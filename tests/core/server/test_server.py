@@ -6,8 +6,10 @@ from collections.abc import Callable
 
 import anyio
 import pytest
+from anyio.abc import TaskStatus
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import StorageError
 from folkmoot.core.server.server import Server
 from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.state.machine import Registry
@@ -42,3 +44,24 @@ async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn()
         await answer(server, lambda: replica.reserves.wrote(1 << 40, 0))
         assert not replica.reserves.wants_look(NOW)
         await server.stop()
+
+
+@pytest.mark.anyio
+async def test_a_server_stops_also_where_closing_its_log_fails() -> None:
+    """Reproduces a stop that waited for ever, deaf to cancellation, after the last sync failed."""
+    files, failures = MemoryFiles(), list[StorageError]()
+
+    async def run(*, task_status: TaskStatus[None]) -> None:
+        with pytest.raises(StorageError, match="injected") as caught:
+            await server.run(task_status=task_status)
+        failures.append(caught.value)
+
+    async with MemoryTransport(MemoryNetwork()) as transport, anyio.create_task_group() as tasks:
+        server = Server(NodeConfig(), Registry.of([]), files, transport, clock=lambda: NOW)
+        await tasks.start(run)
+        while server.replica.upkeep.look_at <= NOW:
+            await answer(server)
+        files.fail("sync")
+        with anyio.fail_after(5):
+            await server.stop()
+    assert failures
