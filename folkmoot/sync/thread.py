@@ -369,6 +369,10 @@ class LoopThread:
         self._thread.join(END_WITHIN_S)
 
     def _run(self) -> None:
+        # A call brings its caller's context along, in which `anyio.run` may have noted that trio
+        # runs. anyio asks sniffio, if that is installed, and there a thread's word comes first.
+        with suppress(ImportError, AttributeError):
+            import_module("sniffio").thread_local.name = "asyncio"
         try:
             with asyncio.Runner(loop_factory=_Loop) as runner:
                 runner.run(self._serve())
@@ -560,13 +564,21 @@ def _forked() -> None:
 
 def warn_of_blocking() -> None:
     """Say so where an event loop of the application runs in this thread: it stands still."""
+    in_trio = "trio" in sys.modules and _is_in_trio()
     # A notebook's cells run in an event loop, one at a time.
-    if _get_running_loop() is not None and "ipykernel" not in sys.modules:
+    if (in_trio or _get_running_loop() is not None) and "ipykernel" not in sys.modules:
         warn(
             "folkmoot.sync blocks the event loop that runs in this thread: use folkmoot.open() and "
             "await there, or call this with asyncio.to_thread",
             RuntimeWarning,
         )
+
+
+def _is_in_trio() -> bool:
+    try:
+        return bool(sys.modules["trio"].lowlevel.in_trio_task())
+    except AttributeError:  # another thread is still loading it
+        return False
 
 
 atexit.register(_end)

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+import attrs
+
 import folkmoot.sync
 from folkmoot.cli.processes import LocalCluster, local_cluster
 
@@ -16,6 +18,7 @@ class Servers:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
+        self._killed: set[int] = set()
 
     @property
     def url(self) -> str:
@@ -26,25 +29,31 @@ class Servers:
         """End the server that leads with SIGKILL; return its number. `restart` starts it again."""
         number = self._ready()
         self._cluster.server(number).kill()
+        self._killed.add(number)
         return number
 
     def restart(self) -> None:
         """Start those that do not run, and wait until the cluster serves."""
         self._cluster.start()
+        self._killed.clear()
         self._ready()
 
     def clean(self) -> None:
         """Make it as if it were new: all run, and there are no resources."""
+
+        async def delete_all() -> None:
+            async with folkmoot.open(self.url) as cluster:
+                for resource in await cluster.resources():
+                    await cluster.delete(resource.name)
+
         self.restart()
-        with folkmoot.sync.open(self.url) as cluster:
-            for resource in cluster.resources():
-                cluster.delete(resource.name)
+        folkmoot.sync.thread.run(delete_all)
 
     def _ready(self) -> int:
-        async def wait() -> int:
-            return await self._cluster.wait_ready(READY_S)
-
-        return folkmoot.sync.thread.run(wait)
+        """Wait for a leader among those that were not killed on purpose."""
+        others = [one for one in self._cluster.servers if one.node_id not in self._killed]
+        cluster = attrs.evolve(self._cluster, servers=others)
+        return folkmoot.sync.thread.run(lambda: cluster.wait_ready(READY_S))
 
 
 @contextmanager

@@ -82,6 +82,23 @@ def test_the_fixtures_work_with_every_plugin(tmp_path: Path) -> None:
     assert "failed" not in output, output
 
 
+SERVERS = """
+import pytest
+
+@pytest.mark.anyio
+async def test_it(folkmoot_servers):
+    assert folkmoot_servers.kill_leader() != folkmoot_servers.kill_leader()
+    folkmoot_servers.restart()
+    folkmoot_servers.clean()
+"""
+
+
+def test_servers_are_killed_from_any_event_loop_and_one_after_the_other(tmp_path: Path) -> None:
+    """Reproduces a RuntimeError on trio, and a second kill that complained of the first."""
+    output = run(tmp_path, "-o", "asyncio_mode=strict", tests=SERVERS)
+    assert "2 passed" in output, output
+
+
 WRONG = """
 import pytest
 

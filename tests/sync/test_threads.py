@@ -4,7 +4,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import pickle  # noqa: TID251 - as multiprocessing does
 import sys
@@ -17,6 +16,7 @@ from types import ModuleType
 from typing import Any
 from unittest import mock
 
+import anyio
 import pytest
 
 import folkmoot
@@ -255,12 +255,16 @@ def test_a_reader_in_one_thread_is_closed_by_another(cluster: folkmoot.sync.Clus
         assert [one.value for one in reading.result(10)] == ["hello", "more"]
 
 
-def test_an_event_loop_that_is_blocked_is_told(cluster: folkmoot.sync.Cluster) -> None:
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_an_event_loop_that_is_blocked_is_told(backend: str) -> None:
+    """Reproduces "must be called from async context", where the caller ran on trio."""
+
     async def handler() -> None:
-        cluster.counter("n").get()
+        with folkmoot.sync.open("memory://") as cluster, cluster.lock("l").hold(timeout=5):
+            cluster.counter("n").get()
 
     with pytest.warns(RuntimeWarning, match="blocks the event loop"):
-        asyncio.run(handler())
+        anyio.run(handler, backend=backend)
 
 
 def test_a_cluster_starts_with_its_first_use_and_says_when_it_is_closed() -> None:
