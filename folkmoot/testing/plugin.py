@@ -69,7 +69,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 
 @pytest.fixture
 def folkmoot_cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """A cluster in memory, for this test alone."""
+    """A cluster in memory, for this test alone. `folkmoot.open()` does not find it: pass it on."""
     import folkmoot
 
     marks = request.node.iter_markers("folkmoot")

@@ -34,11 +34,20 @@ from typing import Any, Generic, Self, TypeVar
 from folkmoot.cluster import SURROUNDINGS, Surroundings
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, Member, NodeConfig, StorageConfig
-from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.errors import (
+    Fenced,
+    GrantLost,
+    NotHeld,
+    OperationTimeout,
+    OutcomeUnknown,
+    SessionEnded,
+    Unavailable,
+    UsageError,
+)
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
-from folkmoot.testing.virtual_time import Host, VirtualLoop
+from folkmoot.testing.virtual_time import ENDS_WITHIN_S, Host, VirtualLoop
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 
 T = TypeVar("T")
@@ -53,6 +62,11 @@ CHANCE_S = 5.0
 """A process that has not done these steps in so long, as it holds no lock, is stopped anywhere."""
 CALM_S = (0.05, 1.0)
 """`disturb` leaves so much time between the end of one fault and the next."""
+OF_FAULTS = (
+    *(Unavailable, OutcomeUnknown, SessionEnded, OperationTimeout),
+    *(GrantLost, Fenced, NotHeld),
+)
+"""The errors with which a fault may end a program that is correct."""
 
 
 class Network(MemoryNetwork):
@@ -135,7 +149,7 @@ class Process(Generic[T]):
     def end(self) -> None:
         """Cancel what is left of it."""
         self.task.cancel()
-        self.host.resume()
+        self.host.let_end()
 
     def __repr__(self) -> str:
         state = "killed" if self.is_killed else "running" if self.is_running else "ended"
@@ -168,7 +182,10 @@ class Simulation:
         self._nodes: dict[int, tuple[Process[None], Node]] = {}
         self._former: list[Process[None]] = []
         self._starts = itertools.count(1)
-        self._disturbing: asyncio.Task[None] | None = None
+        self._disturbing: list[asyncio.Task[None]] = []
+        self._undisturbed: list[Process[Any]] | None = None
+        """Those that had ended when the first fault came. None: there was none yet."""
+        self._is_ending = False
 
     @property
     def url(self) -> str:
@@ -191,26 +208,50 @@ class Simulation:
         self._token = SURROUNDINGS.set(self._surroundings("the test"))
         for member in self._members:
             self._start_server(member.node_id)
-        while self.leader is None:  # noqa: ASYNC110 - a server tells nobody
-            await asyncio.sleep(0.1)
+        try:
+            while self.leader is None:  # noqa: ASYNC110 - a server tells nobody
+                await asyncio.sleep(0.1)
+        except BaseException as error:
+            await self.__aexit__(type(error))
+            raise
         self._begun_s = loop.time()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        if self._disturbing is not None:
-            self._disturbing.cancel()
-        unheard = [one.task for one in self.processes if one.task.done() and not one.is_heard]
-        servers = [server for server, _ in self._nodes.values()]
-        for group in (self.processes, [*self._former, *servers]):
+        failed = [one for one in self.processes if self._has_failed(one)]
+        self._is_ending = True
+        ending = self._loop.create_task(self._end())
+        try:
+            await asyncio.shield(ending)
+        finally:
+            await ending  # also at Ctrl-C: who stands still would never end
+            SURROUNDINGS.reset(self._token)
+        if error[0] is None:
+            for process in failed:
+                await process.task
+            for process in (*self.processes, *self._former, *self._servers):
+                if not process.task.done():
+                    raise TimeoutError(f"{process!r} goes on though it was cancelled")
+
+    @property
+    def _servers(self) -> list[Process[None]]:
+        return [server for server, _ in self._nodes.values()]
+
+    async def _end(self) -> None:
+        """End the processes, then the servers."""
+        for task in self._disturbing:
+            task.cancel()
+        servers = [*self._former, *self._servers]
+        # Killed servers come last: they close a log that their successors have moved on from.
+        killed = [one for one in servers if one.is_killed]
+        for group in (self.processes, [one for one in servers if not one.is_killed], killed):
             for process in group:
                 process.end()
             if group:  # awaiting each would cut short the traceback of what it has raised
-                await asyncio.wait([process.task for process in group])
-        SURROUNDINGS.reset(self._token)
-        if error[0] is None:
-            for task in unheard:
-                if not task.cancelled() and not _is_of_faults(task.exception()):
-                    await task
+                await asyncio.wait([process.task for process in group], timeout=ENDS_WITHIN_S)
+        for server in killed:
+            if server.task.done() and not server.task.cancelled():
+                server.task.exception()  # which that may cause; else asyncio would log it
 
     # processes
 
@@ -260,21 +301,30 @@ class Simulation:
     async def finish(self, *, within: float = 300.0) -> None:
         """Wait for all processes, each for `within` seconds of its time. Faults go on meanwhile.
 
-        Raises what a process has raised, but for what faults bring about: the errors of this
-        package except `UsageError`.
+        Raises what a process has raised, unless it was awaited before, or the error is one of
+        `OF_FAULTS` and came after a fault.
         Raises TimeoutError where a process does not end.
         """
         for process in self.processes:
-            if not await process.ended(within):
+            has_ended = await process.ended(within)
+            for one in self.processes:  # also a later one: this one may wait for it in vain
+                if self._has_failed(one):
+                    one.is_heard = True
+                    one.task.result()
+            if not has_ended:
                 raise TimeoutError(
                     f"{process!r} has not ended within {within:g} s of the simulation's time"
                 )
-            if not process.is_killed:
-                try:
-                    await process
-                except FolkmootError as error:
-                    if not _is_of_faults(error):
-                        raise
+            if process.task.cancelled() and not (process.is_heard or process.is_killed):
+                await process
+
+    def _has_failed(self, process: Process[Any]) -> bool:
+        """Whether it has raised what nobody has heard of, and no fault explains."""
+        if not process.task.done() or process.task.cancelled() or process.is_heard:
+            return False
+        error = process.task.exception()
+        is_disturbed = self._undisturbed is not None and process not in self._undisturbed
+        return error is not None and not (is_disturbed and isinstance(error, OF_FAULTS))
 
     # faults
 
@@ -285,7 +335,7 @@ class Simulation:
         others'.
         """
         found = self._find(process)
-        self._tell(f"{found.name} stands still for {seconds:.1f} s")
+        self._fault(f"{found.name} stands still for {seconds:.1f} s")
         found.pauses += 1
         found.host.pause()
         self._network.pause(found.name)
@@ -299,7 +349,7 @@ class Simulation:
         found = self._find(process)
         if not factor > 0:
             raise UsageError(f"slow(..., factor={factor!r}): a number above zero is needed")
-        self._tell(f"{found.name}: its network is {factor:g} times as slow for {seconds:.1f} s")
+        self._fault(f"{found.name}: its network is {factor:g} times as slow for {seconds:.1f} s")
         slowed = found.name, factor
         self._network.slowed.append(slowed)
         self._later(seconds, self._network.slowed.remove, slowed)
@@ -317,7 +367,7 @@ class Simulation:
         Processes by their name, servers by their number.
         """
         names = {f"node-{one}" if isinstance(one, int) else self._find(one).name for one in who}
-        self._tell(f"{', '.join(sorted(names))}: cut off from the rest")
+        self._fault(f"{', '.join(sorted(names))}: cut off from the rest")
         inside = {self._host(name) for name in names}
         self._network.apart.append(inside)
         if seconds is not None:
@@ -331,7 +381,7 @@ class Simulation:
     def kill(self, process: Process[Any] | str) -> None:
         """End a process at once, as `kill -9` does."""
         found = self._find(process)
-        self._tell(f"{found.name} is killed")
+        self._fault(f"{found.name} is killed")
         self._kill(found)
 
     @property
@@ -351,7 +401,7 @@ class Simulation:
         if node_id is None:
             return None
         server, _ = self._nodes[node_id]
-        self._tell(f"node-{node_id}, the leader, is killed")
+        self._fault(f"node-{node_id}, the leader, is killed")
         self._kill(server)
         self._files[NodeId(node_id)].kill()
         if back_after is not None:
@@ -360,13 +410,13 @@ class Simulation:
 
     def restart(self, node_id: int) -> None:
         """Start a server that was killed. Nothing happens to one that runs."""
-        if self._nodes[node_id][0].is_killed:
+        if self._nodes[node_id][0].is_killed and not self._is_ending:
             self._tell(f"node-{node_id} starts again")
             self._start_server(NodeId(node_id))
 
     def disturb(self, seconds: float = 60.0) -> None:
         """For so long from now on, let one fault follow the other, as the seed decides."""
-        self._disturbing = self._loop.create_task(self._disturb(self._loop.time() + seconds))
+        self._disturbing.append(self._loop.create_task(self._disturb(self._loop.time() + seconds)))
 
     # underneath
 
@@ -481,13 +531,13 @@ class Simulation:
                 return server.name
         return name
 
+    def _fault(self, text: str) -> None:
+        if self._undisturbed is None:
+            self._undisturbed = [one for one in self.processes if one.task.done()]
+        self._tell(text)
+
     def _tell(self, text: str) -> None:
         self.story.append(f"{self.time:8.3f} s  {text}")
-
-
-def _is_of_faults(error: BaseException | None) -> bool:
-    """Whether it is no error, or one that faults bring about."""
-    return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))
 
 
 def _leads(node: Node) -> bool:

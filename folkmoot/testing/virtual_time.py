@@ -13,11 +13,15 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
 import selectors
+import signal
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor
 from contextvars import Context, ContextVar, copy_context
+from types import FrameType
 from typing import Any, TypeVar, TypeVarTuple
 
 import anyio.to_thread
@@ -36,6 +40,10 @@ _PATIENCE_S = 0.5
 """Threads that work for so long in real time, while nothing happens, do not keep time any more."""
 _THREADS_S = 0.001
 """Real time that is waited at once for code in threads."""
+ENDS_WITHIN_S = 60.0
+"""Virtual time that tasks have to end, once they are cancelled."""
+_REPEAT_S = 1.0
+"""Real time after which a signal is sent again that has not ended the run."""
 
 
 def run(function: Callable[[], Coroutine[Any, Any, T]]) -> T:
@@ -43,24 +51,96 @@ def run(function: Callable[[], Coroutine[Any, Any, T]]) -> T:
 
     Garbage is collected at the same moments in each run: what is closed when nobody has it any more
     would else make a difference.
+
+    What the handler of a signal raises (Ctrl-C, pytest-timeout) cancels the function, and is raised
+    here.
     """
 
     async def main() -> T:
+        interruption.task = asyncio.current_task()
+        interruption.check()
         loop.limiter = anyio.to_thread.current_default_thread_limiter()
         return await function()
 
     loop = VirtualLoop()
+    interruption = loop.interruption
     was_enabled = gc.isenabled()
     gc.collect()
     gc.freeze()
     gc.disable()
     try:
-        with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            return runner.run(main())
+        with interruption, asyncio.Runner(loop_factory=lambda: loop) as runner:
+            try:
+                return runner.run(main())
+            finally:  # the runner cancels what is left, and would wait for it for ever
+                loop.ends_at = loop.time() + ENDS_WITHIN_S
     finally:
         gc.unfreeze()
         if was_enabled:
             gc.enable()
+
+
+class _Interruption:
+    """Takes what the handlers of signals raise, and raises it when the run has ended.
+
+    Raised where it comes, it would hit any line of a server, a client or the event loop. These take
+    it for the failure of a callback or a machine and go on, or lose a step that others wait for. So
+
+    1. the run's task is cancelled, between two steps;
+    2. if the run goes on, the signal is sent again and raises where it comes: a step does not end;
+    3. the third time, the loop is given up with all that is in it.
+    """
+
+    def __init__(self, loop: VirtualLoop) -> None:
+        self.task: asyncio.Task[Any] | None = None
+        self.count = 0
+        self._loop = loop
+        self._error: BaseException | None = None
+        self._handlers: dict[int, Callable[[int, FrameType | None], object]] = {}
+        self._timer: threading.Timer | None = None
+
+    def __enter__(self) -> None:
+        if threading.current_thread() is threading.main_thread() and hasattr(signal, "SIGALRM"):
+            for number in (signal.SIGINT, signal.SIGALRM):
+                if callable(handler := signal.getsignal(number)):
+                    self._handlers[number] = handler
+                    signal.signal(number, self._take)
+
+    def __exit__(self, *error: object) -> None:
+        self._stop_repeating()
+        for number, handler in self._handlers.items():
+            signal.signal(number, handler)
+        self.check()
+
+    def check(self) -> None:
+        """Raise what a handler has raised, if one has."""
+        if self._error is not None:
+            raise self._error
+
+    def _take(self, number: int, frame: FrameType | None) -> None:
+        if self._error is None:
+            try:
+                self._handlers[number](number, frame)
+            except BaseException as error:  # noqa: BLE001 - raised when the run has ended
+                self._error = error
+            else:
+                return
+        self.count += 1
+        self._stop_repeating()
+        if self._loop.is_closed():
+            return
+        self._timer = threading.Timer(
+            _REPEAT_S, signal.pthread_kill, (threading.get_ident(), number)
+        )
+        self._timer.start()
+        if self.count > 1:
+            self.check()
+        if self.task is not None:
+            self._loop.call_soon_threadsafe(self.task.cancel, context=Context())  # of no host
+
+    def _stop_repeating(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
 
 class Host:
@@ -69,6 +149,7 @@ class Host:
     def __init__(self, name: str) -> None:
         self.name = name
         self.is_paused = False
+        self._is_ending = False
         self._held: list[_Step] = []
         self._steps_left = 0
         self._then: Callable[[], object] = lambda: None
@@ -81,7 +162,12 @@ class Host:
 
     def pause(self) -> None:
         """Stand still from now on."""
-        self.is_paused = True
+        self.is_paused = not self._is_ending
+
+    def let_end(self) -> None:
+        """Go on, and never stand still again."""
+        self._is_ending = True
+        self.resume()
 
     def resume(self, arrive: Callable[[], object] = lambda: None) -> None:
         """Go on: with what was about to happen, then with what `arrive()` brings, then with the
@@ -160,6 +246,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._jobs: set[object] = set()
         self.limiter: anyio.CapacityLimiter | None = None
         """What counts the threads of anyio, which tells so only inside of a task."""
+        self.interruption = _Interruption(self)
+        self.ends_at = math.inf
+        """When the tasks that are left are waited for no longer."""
         super().__init__(_Selector(self))
 
     def time(self) -> float:
@@ -235,6 +324,10 @@ class _Selector(selectors.DefaultSelector):
         self._waiting_since_s: float | None = None
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        if self._loop.interruption.count > 2:
+            self._loop.interruption.check()
+        if self._loop.time() > self._loop.ends_at:
+            raise RuntimeError(f"tasks go on though they were cancelled {ENDS_WITHIN_S:g} s ago")
         found = super().select(0)
         if found:
             self._waiting_since_s = None  # a thread has woken the loop

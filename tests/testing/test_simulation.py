@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.config import StorageConfig
 from folkmoot.testing import Simulation, simulate
 
 
@@ -212,7 +214,7 @@ def test_what_a_process_raises_comes_out() -> None:
         raise error("as asked")
 
     async def test(simulation: Simulation) -> None:
-        simulation.start(fail, folkmoot.LockLost)  # faults do that
+        simulation.pause(simulation.start(fail, folkmoot.LockLost), 1)  # faults do that
         simulation.start(fail, AssertionError, name="wrong")
         with pytest.raises(folkmoot.UsageError, match="'wrong' already"):
             simulation.start(count, 1, name="wrong")
@@ -222,6 +224,92 @@ def test_what_a_process_raises_comes_out() -> None:
 
     with pytest.raises(AssertionError):
         simulate(test)
+
+
+async def raise_it(error: type[Exception], after_s: float) -> None:
+    await asyncio.sleep(after_s)
+    raise error("as asked")
+
+
+@pytest.mark.parametrize("finishes", [True, False])
+@pytest.mark.parametrize(
+    ("error", "fault_at", "is_raised"),
+    [
+        (folkmoot.OutOfBounds, 1, True),
+        (folkmoot.ResourceTypeError, 1, True),
+        (folkmoot.ConditionFailed, 1, True),
+        (folkmoot.LockTimeout, None, True),
+        (folkmoot.LockTimeout, 1, False),
+        (folkmoot.Fenced, 3, True),
+        (folkmoot.Fenced, 1, False),
+    ],
+)
+def test_only_an_earlier_fault_excuses_an_error_and_not_each(
+    error: type[Exception], fault_at: int | None, is_raised: bool, finishes: bool
+) -> None:
+    """Reproduces tests that passed though their programs had crashed, without any fault."""
+
+    async def test(simulation: Simulation) -> None:
+        simulation.start(raise_it, error, 2)
+        if fault_at is not None:
+            await simulation.sleep(fault_at)
+            simulation.partition(1, seconds=0.1)
+        await (simulation.finish() if finishes else simulation.sleep(2.5))
+
+    with pytest.raises(error) if is_raised else nullcontext():
+        simulate(test)
+
+
+def test_an_error_comes_out_before_the_wait_that_it_causes_and_once() -> None:
+    async def test(simulation: Simulation) -> None:
+        simulation.start(asyncio.sleep, 2)
+        simulation.start(raise_it, LookupError, 0)
+        with pytest.raises(LookupError):
+            await simulation.finish(within=1)
+        await simulation.finish()
+
+    simulate(test)
+
+
+def test_it_ends_after_servers_were_killed_whose_logs_have_moved_on(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Reproduces an end that waited for ever for a killed server."""
+    small = partial(
+        StorageConfig,
+        segment_bytes=8192,
+        compaction_log_bytes=4096,
+        log_keep_bytes=0,
+        log_keep_bytes_max=0,
+        compaction_duty=1.0,
+    )
+    monkeypatch.setattr("folkmoot.testing.simulation.StorageConfig", small)
+
+    async def test(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.map("m").set("k", 1)
+            simulation.kill_leader(back_after=1)
+            for _ in range(30):
+                await cluster.map("m").set("k", bytes(3000))
+                await asyncio.sleep(0.2)
+
+    simulate(test)
+    assert "never retrieved" not in caplog.text
+
+
+def test_a_process_that_ignores_its_cancellation_does_not_keep_the_test() -> None:
+    async def stubborn() -> None:
+        while True:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(10)
+
+    async def test(simulation: Simulation) -> None:
+        simulation.start(stubborn)
+        await simulation.sleep(1)
+
+    with pytest.raises(RuntimeError, match="go on though they were cancelled") as caught:
+        simulate(test)
+    assert "'stubborn-1': running> goes on" in str(caught.value.__context__)
 
 
 def test_a_session_with_a_timeout_of_its_own_expires_as_well() -> None:
