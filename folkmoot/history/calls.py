@@ -73,6 +73,8 @@ class Call:
     session: Session = attrs.field(factory=Session)
     step: int = 0
     """Its place in a transaction, from 1; 0 outside of one."""
+    is_on_draft: bool = False
+    """Whether an earlier command of its transaction went to the same resource."""
     event: Call | None = None
     """If it had to wait: the same call, with the event that ended the wait as its answer."""
     place: str = ""
@@ -108,6 +110,8 @@ class Resource:
     """What clients have opened it with. That of an older resource may not be among them."""
     is_new: bool = True
     """Whether it was made during the recording. If not, its first state is unknown."""
+    pages: list[Call] = attrs.field(factory=list)
+    """Sequential reads of a topic. They may be stale, so they have no place among the calls."""
 
     def settings(self, name: str, default: int) -> set[int]:
         """Return the values that clients have given a setting."""

@@ -153,7 +153,7 @@ def _check(
             report.findings.append(Finding(resource, part, result))
         if result.verdict is Verdict.UNDECIDED and should_stop():
             break
-    own = [call for call in resource.calls if call.name != FENCED]
+    own = [call for call in (*resource.calls, *resource.pages) if call.name != FENCED]
     tally.resources += 1
     tally.calls += len(own)
     tally.checked += sum(call.place in used for call in own)

@@ -60,7 +60,8 @@ class _Cluster:
         for resource in self.resources.values():
             made_at = first_ids.get(resource, 0)
             # An older one may have been seen, become empty, and been made anew under another id.
-            earlier = (call for call in resource.calls if call.is_answered and call.index < made_at)
+            calls = (*resource.calls, *resource.pages)
+            earlier = (call for call in calls if call.is_answered and call.index < made_at)
             resource.is_new = made_at > beginning and not any(
                 _has_content(c.output) for c in earlier
             )
@@ -87,6 +88,8 @@ class _Client:
     clock_offset: int
     unanswered: dict[int, tuple[Call, Resource]] = attrs.field(factory=dict)
     requests: dict[tuple[Resource, int], Call] = attrs.field(factory=dict)
+    transactions: dict[Resource, int] = attrs.field(factory=dict)
+    """The last one that had a command for each resource."""
 
 
 @attrs.frozen
@@ -166,13 +169,18 @@ class _Reader:
         latest = int(line["time"]) + client.clock_offset + (self._skew_ns or 0)
         match line["kind"]:
             case "call":
-                _command(client, line, _call(client, line, earliest, place))
+                _command(client, line, _listed(client, line, earliest, place))
             case "return":
                 _answer(client, line, latest)
             case "read" if line["consistency"] == "sequential":
-                self._sequential_reads += 1
+                if (line["type"], line["input"][0]) == ("topic", "read"):
+                    page = _call(client, line, earliest, place)
+                    _resource(client, line).pages.append(page)
+                    _read(client, line, page, latest)
+                else:
+                    self._sequential_reads += 1
             case "read":
-                _read(client, line, _call(client, line, earliest, place), latest)
+                _read(client, line, _listed(client, line, earliest, place), latest)
             case "event":
                 _event(client, line, latest)
             case "stopped":
@@ -203,7 +211,11 @@ class _Reader:
 
 def _call(client: _Client, line: Line, began: int, place: str) -> Call:
     name, *args = _frozen(line["input"])
-    call = Call(client.name, str(name), tuple(args), began, place=place)
+    return Call(client.name, str(name), tuple(args), began, place=place)
+
+
+def _listed(client: _Client, line: Line, began: int, place: str) -> Call:
+    call = _call(client, line, began, place)
     resource, config = _resource(client, line), dict(line.get("config", {}))
     resource.calls.append(call)
     if config not in resource.configs:
@@ -220,6 +232,9 @@ def _command(client: _Client, line: Line, call: Call) -> None:
     call.session = client.cluster.sessions.setdefault(session_id, Session(session_id))
     client.unanswered[line["id"]] = call, resource
     call.step = int(line["id"] - line.get("transaction", line["id"]))
+    if call.step:
+        call.is_on_draft = client.transactions.get(resource) == line["transaction"]
+        client.transactions[resource] = line["transaction"]
     if "fence" in line:
         resource_id, token = map(int, line["fence"])
         client.cluster.fenced.append((call, resource_id, token))
@@ -236,8 +251,8 @@ def _answer(client: _Client, line: Line, ended: int) -> None:
     call.ended, call.index, call.output = ended, int(line["index"]), _frozen(line["output"])
     if "error" not in line:
         call.session.alive_at = max(call.session.alive_at, call.began)
-    elif call.step:
-        call.error = "not_done"  # its own error speaks of a draft, which never became the state
+    elif call.step and (call.is_on_draft or resource.type_name != "counter"):
+        call.error = "not_done"  # its own error may speak of a draft, which never became the state
     else:
         call.error = str(line["error"])
 
@@ -258,6 +273,7 @@ def _event(client: _Client, line: Line, ended: int) -> None:
 
 def _cut(resource: Resource, end: float) -> None:
     """Forget what was learned after `end`: unrecorded calls may have had a part in it."""
+    resource.pages = [page for page in resource.pages if page.ended < end]
     resource.calls = [call for call in resource.calls if call.began < end]
     for call in resource.calls:
         call.session.alive_at = min(call.session.alive_at, end)

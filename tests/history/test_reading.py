@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
@@ -69,3 +70,55 @@ def test_the_clocks_of_two_machines_are_aligned(tmp_path: Path) -> None:
     (tmp_path / "history").write_text("".join(json.dumps(line) + "\n" for line in lines))
     (counter,) = read([tmp_path / "history"], skew_s=0).resources
     assert [call.began for call in counter.calls] == [10, 1020]
+
+
+def recorded(folder: Path, program: Callable[[], Coroutine[Any, Any, None]]) -> list[Any]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("FOLKMOOT_HISTORY", str(folder / "recorded"))
+        simulate(lambda _: program())
+    return [json.loads(line) for line in (folder / "recorded").read_text().splitlines()]
+
+
+def test_what_a_subscriber_reads_back_may_be_stale_but_has_no_gap(tmp_path: Path) -> None:
+    """Reproduces a gap that passed, as subscribers read back with sequential reads."""
+
+    async def program() -> None:
+        async with folkmoot.open() as cluster:
+            topic = cluster.topic("t")
+            for number in range(4):
+                await topic.publish(number)
+            async with topic.subscribe(since=0) as messages:
+                await anext(messages)
+
+    lines = recorded(tmp_path, program)
+    assert judged(tmp_path, lines) == {Verdict.LINEARIZABLE}
+    (found,) = [line for line in lines if line["kind"] == "read" and line["type"] == "topic"]
+    page = found["output"][2]
+    page.pop()
+    found["output"][1] = found["index"] = page[-1][0]
+    assert judged(tmp_path, lines) == {Verdict.LINEARIZABLE}
+    del page[1]
+    assert judged(tmp_path, lines) == {Verdict.VIOLATION}
+    lines.append({"kind": "stopped", "client": found["client"], "time": found["time"]})
+    assert judged(tmp_path, lines) == {Verdict.LINEARIZABLE}
+
+
+def test_a_counter_refuses_in_a_transaction_only_what_it_must(tmp_path: Path) -> None:
+    """Reproduces false refusals that passed. One that speaks of a draft proves nothing."""
+
+    async def program() -> None:
+        async with folkmoot.open() as cluster:
+            stock = cluster.counter("stock", bounds=(0, 9))
+            await stock.set(2)
+            for amounts in ([-3], [-1, -2], [-3, 1]):
+                with pytest.raises(folkmoot.OutOfBounds):  # noqa: PT012
+                    async with cluster.transaction() as together:
+                        together.do(cluster.counter("sold").add, 1)
+                        for amount in amounts:
+                            together.do(stock.add, amount)
+
+    lines = recorded(tmp_path, program)
+    assert judged(tmp_path, lines) == {Verdict.LINEARIZABLE}
+    refused = next(line for line in lines if line.get("input") == ["add", -3])
+    refused["input"][1] = -2
+    assert judged(tmp_path, lines) == {Verdict.VIOLATION}

@@ -13,6 +13,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.types import Consistency
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import Simulation, simulate
 from tests.tables import TABLES, Operation, drawn
@@ -60,7 +61,9 @@ class Worker:
         number = self.random.choice(self.numbers)
         if self.random.random() < 0.25:
             name, args = self.random.choice(reads(self.kind, self.random, number))
-            await resource.query(name, *args)
+            is_stale = name == "read" and self.random.random() < 0.5  # as subscribers read back
+            level = Consistency.SEQUENTIAL if is_stale else Consistency.LINEARIZABLE
+            await resource.query(name, *args, consistency=level)
             return
         name, args = drawn(TABLES[self.kind], self.random, number)
         parameters = list(inspect.signature(getattr(MACHINES[self.kind], name)).parameters)[2:]

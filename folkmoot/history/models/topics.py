@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from folkmoot.history.calls import DELETED, UNKNOWN, Call, Resource
-from folkmoot.history.models.part import Part, becomes, fits
+from folkmoot.history.models.part import Part, becomes, equals, fits
 
 
 class Head(NamedTuple):
@@ -81,7 +81,7 @@ def _acknowledge(cursor: Cursor, token: int, revision: int, output: Any) -> Iter
 
 
 def topic(resource: Resource) -> Iterator[Part]:
-    """Yield a part for the messages, and one for each cursor."""
+    """Yield a part for the messages, one for each cursor, and one for each sequential read."""
     messages, published = Part("", [Head(has_unseen=not resource.is_new)]), _Published(resource)
     for call in resource.effective("publish"):
         messages.add(call, _publish, call.output)
@@ -101,3 +101,7 @@ def topic(resource: Resource) -> Iterator[Part]:
         for cursor in cursors.values():
             cursor.add(call, becomes, Cursor())
     yield from (messages, *cursors.values())
+    for page in resource.pages:  # however stale it is, it has no gap up to its own end
+        part = Part("a page that was read back", [True], lambda _: "other messages were published")
+        part.add(page, equals, published.agrees_with(page))
+        yield part
