@@ -170,7 +170,8 @@ def test_it_tells_of_leaderships_and_of_what_other_things_lose() -> None:
             await simulation.sleep(2)
             simulation.kill("note")
             await simulation.sleep(20)
-            await first.ended()
+            with pytest.raises(folkmoot.LeadershipLost, match="transferred"):
+                await first
             assert await notes.get("a") is None
             told = await cluster.explain("e")
             nobody = await cluster.explain("nothing")
