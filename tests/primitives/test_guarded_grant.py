@@ -276,8 +276,8 @@ async def test_after_a_pause_check_and_exit_see_the_deadline_before_the_loop_doe
         with pytest.raises(LockLost, match="expired"):
             async with lock(client) as held:
                 held.check()
-                clock = held._holding._clock
-                held._holding._clock = lambda: clock() + 60
+                clock = client._now
+                client._now = lambda: clock() + 60
                 assert not held.held
                 with pytest.raises(LockLost, match="expired"):
                     held.check()
