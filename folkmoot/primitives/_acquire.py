@@ -284,9 +284,9 @@ class Claims:
         """Hand an event to the claim that it is about."""
         if kind in LAST_EVENTS:
             for claim in list(self._claims.values()):
-                title = claim.holding.title
+                title, resource = claim.holding.title, claim.holding.resource
                 if claim.call is not None and claim.call.outlives(index):
-                    claim.holding.send_withdraw(claim.holding.resource.successor())
+                    claim.holding.send_withdraw(resource.client.successor(resource))
                 _end(claim, Ending(kind, index), end_of_resource(kind, payload, index, title))
             return
         if kind not in ("grant", "timed_out", "ended", "revoked"):

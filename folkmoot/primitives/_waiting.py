@@ -102,7 +102,7 @@ class _Requests:
         except (CommandError, StorageFull, SessionExpired, OutcomeUnknown) as error:
             may_wait = False  # without the session, nothing waits
             if isinstance(error, ResourceDeleted) and call.outlives(error.data):
-                Insistent(resource.successor(), self._abandon, request).issue()
+                Insistent(resource.client.successor(resource), self._abandon, request).issue()
             raise
         finally:
             del self._waiters[request]

@@ -1506,8 +1506,10 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     def get(self, *, timeout: Duration | None = None) -> V:
         """Take the next item, acknowledge it, and return its value.
 
-        If this process dies in between, the item is done for the cluster: `take` is safer. With a
-        `timeout` of 0, WouldBlock is raised where there is none.
+        Interrupted by Ctrl-C, it takes nothing. If this process dies before it has used the value,
+        the item is gone: `take` is safer. The acknowledgement is not waited for; if the session
+        ends before that arrives, the item comes again. With a `timeout` of 0, WouldBlock is raised
+        where there is none.
         """
         return self._run(lambda: self._async.get(timeout=timeout))
 

@@ -284,6 +284,11 @@ class Client:
         weakref.finalize(resource, self._dropped.append, target).atexit = False
         return resource
 
+    def successor(self, resource: ResourceHandle) -> ResourceHandle:
+        """Return what the name of a resource means now: the same one, unless it was deleted."""
+        old = resource.target
+        return self.resource(old.name, old.type_name, old.type_version, old.config)
+
     async def wait_ready(self, timeout: Duration | None = None) -> None:
         """Wait until there is a session. Raises OperationTimeout naming the addresses and what went
         wrong.

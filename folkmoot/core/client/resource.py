@@ -166,7 +166,7 @@ class Call(Awaited, Command, Generic[R]):
 
     def outlives(self, deleted_at: int) -> bool:
         """Whether it may act on another resource than the one that was deleted at this index: what
-        goes by name, and comes later in the log, makes a new one. See `ResourceHandle.successor`.
+        goes by name, and comes later in the log, makes a new one. See `Client.successor`.
         """
         is_over = self.error is not None or 0 < self.index <= deleted_at
         return not is_over and (self.by_name or not self.sequence)
@@ -313,11 +313,6 @@ class ResourceHandle:
     def session_id(self) -> int:
         """The present session's id; 0 while there is none."""
         return self.client.session_id
-
-    def successor(self) -> ResourceHandle:
-        """Return what its name means now: itself, unless it was deleted."""
-        old = self.target
-        return self.client.resource(old.name, old.type_name, old.type_version, old.config)
 
     @overload
     async def command(
