@@ -69,7 +69,7 @@ class OneHolder(Checker):
                         changes += self._by_event(index, session, resource, kind, payload)
         for index, what, resource, fields in sorted(changes):
             self._change(index, what, resource, fields, step.multiplexer)
-        self._compare(step.multiplexer)
+        self._compare(step.multiplexer, {one.session_id for one in step.applied.ended})
 
     def _by_command(self, done: Done) -> list[tuple[int, int, int, list[int]]]:
         name, args, value = done.operation[1], done.operation[2], done.value
@@ -150,7 +150,7 @@ class OneHolder(Checker):
             # A deadline granted it before the entry, and the entry was its withdrawal.
             holding.session = 0
 
-    def _compare(self, multiplexer: Multiplexer) -> None:
+    def _compare(self, multiplexer: Multiplexer, ended: set[int]) -> None:
         """The machine itself must be of the same opinion."""
         resources = multiplexer.directory.resources
         for resource_id, holding in self.holdings.items():
@@ -158,6 +158,11 @@ class OneHolder(Checker):
             grants: GrantQueue | None = getattr(resource and resource.machine, "_grants", None)
             if grants is not None:
                 token = grants.holder.token if grants.holder is not None else 0
+                is_unheard = grants.holder is not None and grants.holder.session in ended
+                if is_unheard and not holding.session and token > holding.last_token:
+                    # Granted earlier in the batch that ended its session, which dropped the event.
+                    holding.token = holding.last_token = token
+                    holding.is_leaving = True
                 may_be = {holding.token if holding.session else 0}
                 if holding.is_leaving:
                     may_be.add(holding.token)
