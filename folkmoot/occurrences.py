@@ -71,7 +71,8 @@ class Cron(_Clock):
 
     def _next(self, moment: float, *, reverse: bool) -> float:
         begin = datetime.fromtimestamp(moment, self._zone)
-        found = next(self._make(self._expression, begin, reverse=reverse), None)
-        if found is None:
-            raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")
-        return found.timestamp()
+        for found in self._make(self._expression, begin, reverse=reverse):
+            # In the hour that is repeated when clocks are put back, a later time may be past.
+            if found.timestamp() < moment if reverse else found.timestamp() > moment:
+                return found.timestamp()
+        raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")

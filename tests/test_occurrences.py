@@ -52,3 +52,16 @@ async def test_a_schedule_that_is_not_told_when_can_only_be_described() -> None:
         assert (await schedule.describe()).fired == 0
         with pytest.raises(folkmoot.UsageError, match="when"):
             await schedule.run(print)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("expression", ["30 2 * * *", "*/20 * * * *", "10 2,3 * * *"])
+@pytest.mark.parametrize(
+    "day", [datetime(2026, 3, 29, tzinfo=UTC), datetime(2026, 10, 25, tzinfo=UTC)]
+)
+def test_when_clocks_are_changed_the_next_is_ahead_and_the_last_behind(
+    expression: str, day: datetime
+) -> None:
+    """Reproduces a schedule that was begun in the repeated hour, and fired without a pause."""
+    cron = Cron(expression, "Europe/Berlin")
+    for moment in range(int(day.timestamp()), int(day.timestamp()) + 3 * 3600, 300):
+        assert cron.last(moment) <= moment < cron.after(moment)

@@ -16,15 +16,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextvars import ContextVar
+from itertools import chain, repeat
 
 NUMBER_BITS = 32
 """Of a request; the choice stands above them. 0: it is none of several."""
+NUMBER_MAX = (1 << 30) - 1
+"""So that a request with its choice has 62 bits at most."""
 CHOICES_MAX = 1000
 """So many choices are remembered of a session, those that were made last. So a client has no
 more open at a time.
 """
 CHOICE: ContextVar[int] = ContextVar("folkmoot_choice", default=0)
 """The choice, shifted, that the running task's next requests belong to."""
+
+
+def numbers() -> Iterator[int]:
+    """Return a client's numbers for requests and choices. They begin anew before one would reach
+    into the bits of the choice: after days, where it takes thousands of locks a second.
+    """
+    return chain.from_iterable(repeat(range(1, NUMBER_MAX + 1)))
 
 
 def next_request(numbers: Iterator[int]) -> int:

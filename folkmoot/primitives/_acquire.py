@@ -29,15 +29,14 @@ knows whether there is a holder.
 
 from __future__ import annotations
 
-import itertools
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
 import attrs
 
-from folkmoot.core.choice import CHOICE
+from folkmoot.core.choice import CHOICE, next_request
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.errors import (
     Deadlock,
@@ -112,8 +111,8 @@ class OpenClaim:
             self.holding.resource.client.expire_after(self, limit_s)
 
     def take(self, token: int) -> None:
-        """It is granted; the answer or the event says so."""
-        if not self.holding.token:
+        """It is granted; the answer or the event says so. Not if it was withdrawn since."""
+        if self.is_listed and not self.holding.token:
             assert self.call is not None, f"{self.holding.title} is granted and was not asked for"
             self.holding.take(token, self.call.session_id)
             self.waiter.set_result(None)
@@ -178,8 +177,12 @@ class Claims:
     def __init__(self) -> None:
         self._claims: dict[int, OpenClaim] = {}
         self._tasks: Counter[tuple[ref[Any], str]] = Counter()
-        self.numbers = itertools.count(1)
-        """Those of requests that this client has not made of the resource."""
+
+    def new_request(self, numbers: Iterator[int]) -> int:
+        """Return a number that no claim here has: one may be held while they begin anew."""
+        while (request := next_request(numbers)) in self._claims:
+            pass
+        return request
 
     async def obtain(
         self,
@@ -284,9 +287,9 @@ class Claims:
         """Hand an event to the claim that it is about."""
         if kind in LAST_EVENTS:
             for claim in list(self._claims.values()):
-                title, resource = claim.holding.title, claim.holding.resource
+                title = claim.holding.title
                 if claim.call is not None and claim.call.outlives(index):
-                    claim.holding.send_withdraw(resource.client.successor(resource))
+                    claim.holding.send_withdraw()
                 _end(claim, Ending(kind, index), end_of_resource(kind, payload, index, title))
             return
         if kind not in ("grant", "timed_out", "ended", "revoked"):

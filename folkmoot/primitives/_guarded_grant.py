@@ -30,6 +30,7 @@ held for the cluster until it is given back, which is done when the body has end
 
 from __future__ import annotations
 
+import asyncio
 import warnings
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
@@ -39,7 +40,6 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, TypeVa
 import anyio
 import attrs
 
-from folkmoot.core.choice import next_request
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.errors import (
     ClosedError,
@@ -49,6 +49,7 @@ from folkmoot.core.errors import (
     OperationTimeout,
     OutcomeUnknown,
     Overloaded,
+    ResourceDeleted,
     SessionClosed,
     SessionEnded,
     Unavailable,
@@ -108,7 +109,7 @@ class Insistent(Call[Any]):
     its answer need not be awaited, and it cannot be withdrawn.
     """
 
-    __slots__ = ("_again",)
+    __slots__ = ("_again", "_resource_id")
     is_plain = False
 
     def __init__(
@@ -116,6 +117,7 @@ class Insistent(Call[Any]):
     ) -> None:
         super().__init__(resource, operation.__name__, args, None)
         self._again = (operation, args)
+        self._resource_id = resource.target.id
 
     def issue(self) -> Self:
         """Issue it behind everything issued so far."""
@@ -134,6 +136,8 @@ class Insistent(Call[Any]):
         """
         if isinstance(self.error, Unavailable):
             self.resource.client.expire_after(self, RETRY_S)
+        elif isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
+            self.run_out()  # a command before it went by name, and has made the resource anew
         else:
             super().finished()
 
@@ -196,7 +200,7 @@ class Holding:
         self.words = words
         self.cursor = cursor
         """Which of a topic's cursors it is about; empty for other primitives."""
-        self.request = next_request(claims.numbers)
+        self.request = claims.new_request(resource.client.numbers)
         self.how: tuple[Any, ...] = ()
         """What the release says beside the token."""
         self.part = 1
@@ -376,9 +380,9 @@ class Holding:
         if self.task is not None:
             self.end_body()
 
-    def send_withdraw(self, resource: ResourceHandle | None = None) -> Call[Any]:
+    def send_withdraw(self) -> Call[Any]:
         """End the claim, whether it waits or is granted by now."""
-        return Insistent(resource or self.resource, self.words.withdraw, *self._claimed()).issue()
+        return Insistent(self.resource, self.words.withdraw, *self._claimed()).issue()
 
     def how_to_release(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return the command that gives it back, and its arguments."""
@@ -407,6 +411,8 @@ class Grant:
 
     def __init__(self, holding: Holding) -> None:
         self._holding = holding
+        self._cancellations = 0
+        """How often asyncio had cancelled the task when it entered."""
 
     @property
     def token(self) -> int:
@@ -488,7 +494,9 @@ class Grant:
         holding.check()
         scope = anyio.CancelScope()
         self.guard(scope)
-        holding.begin_body(running_task())
+        task = running_task()
+        holding.begin_body(task)
+        self._cancellations = _cancellations(task)
         scope.__enter__()
         return self
 
@@ -504,6 +512,8 @@ class Grant:
         task = holding.task
         holding.end_body()
         rest = _leave(scope, kind, error, trace)
+        if rest is None and error is not None and _cancellations(task) > self._cancellations:
+            rest = error  # asyncio has merged the scope's cancellation with one from outside
         if isinstance(rest, RuntimeError) and task not in (None, running_task()):
             rest = left_elsewhere(f"{holding.title}")
         await self.body_ended(rest)
@@ -526,13 +536,15 @@ class Grant:
         holding.body = None
         if holding.body_over is not None:
             holding.body_over.set_result(None)
-        if holding.is_kept:
+        # Cancelled, it does not wait for a hand-over: that may be waiting for who has cancelled it.
+        stands_still = error is None or isinstance(error, Exception)
+        if holding.is_kept and stands_still:
             await holding.resource.client.decided()
         if holding.released is None:
             holding.ending = holding.end_now()
         if holding.counts and not holding.is_kept:
             await holding.give_back()
-        if holding.ending is not None and holding.resource.client.leaving is not None:
+        if holding.ending is not None and stands_still:
             await holding.resource.client.decided()
         if holding.ending is not None and (error is None or error is not holding.raised):
             lost = holding.raised = holding.error(holding.ending)
@@ -631,6 +643,11 @@ def check_function(function: object) -> None:
     """Raise UsageError for what was called already."""
     if not callable(function):
         raise UsageError(f"run({function!r}): give the function itself, run(job), not run(job())")
+
+
+def _cancellations(task: object) -> int:
+    """Count the cancellations that asyncio has asked of a task; trio has only scopes."""
+    return task.cancelling() if isinstance(task, asyncio.Task) else 0
 
 
 def _leave(

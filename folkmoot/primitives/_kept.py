@@ -64,7 +64,7 @@ class Kept(Generic[V]):
 
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the value, which others see. Watches hear Changed."""
-        if self._rejoin is None or self._rejoin.is_over:
+        if self._rejoin is None or not self._rejoin.is_wanted:
             raise UsageError(f"{self!r} is not entered, or was left: use `async with ... as me`")
         before, self._data = self._data, self._values.encode(self.name, value)
         try:
@@ -85,6 +85,7 @@ class Kept(Generic[V]):
         except BaseException:
             self._resource.unlisten(self._rejoin)
             raise
+        self._rejoin.is_wanted = True
         return self
 
     async def __aexit__(
@@ -134,7 +135,7 @@ class Kept(Generic[V]):
     def _leave(self) -> Insistent:
         """Remove it. It arrives, or the session ends, which removes it as well."""
         if self._rejoin is not None:
-            self._rejoin.is_over = True
+            self._rejoin.is_wanted = False
             _HERE.get(self._resource, set()).discard(self.name)
             self._resource.unlisten(self._rejoin)
         return Insistent(self._resource, GroupMachine.leave, self.name, self._request).issue()
@@ -155,8 +156,8 @@ class _Rejoin:
     ) -> None:
         self.resource = resource
         self.args = args
-        self.is_over = False
-        """Whether the body has ended."""
+        self.is_wanted = False
+        """From the first join that has succeeded until the body ends."""
         self._is_lost = False
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
@@ -168,7 +169,8 @@ class _Rejoin:
             self._is_lost = True
         elif state is ConnectionState.CONNECTED and self._is_lost:
             self._is_lost = False
-            _Joining(self).issue()
+            if self.is_wanted:
+                _Joining(self).issue()
 
 
 class _Joining(Insistent):
@@ -187,5 +189,5 @@ class _Joining(Insistent):
 
     def run_out(self) -> None:
         """It is time to try again, if that is still wanted, and still the same session."""
-        if not self._rejoin.is_over and self.resource.client.session_id == self.session_id:
+        if self._rejoin.is_wanted and self.resource.client.session_id == self.session_id:
             _Joining(self._rejoin).issue()

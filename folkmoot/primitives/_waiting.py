@@ -80,10 +80,13 @@ class _Requests:
         self._abandon = abandon
         self._waiters: dict[int, Waiter[Answer]] = {}
 
-    async def wait(self, operation: Any, *args: object, left_s: float | None) -> Answer | None:
+    async def wait(
+        self, operation: Any, *args: object, left_s: float | None, on_taken: Callable[[], None]
+    ) -> Answer | None:
         """Send a command that takes (request, *args), and wait for its answer.
 
         None where it did not become true within `left_s`; 0 asks whether it is true.
+        `on_taken` is called when the cluster has said that it has the command.
         """
         self._resource.client.check_alone(f"to wait for {self._title}")
         resource, request = self._resource, next_request(self._resource.client.numbers)
@@ -94,15 +97,15 @@ class _Requests:
         try:
             with anyio.move_on_after(left_s) as scope:
                 await call.waiter.wait()  # without giving it up when the time has run out
+                on_taken()
                 answer = await call.wait() or await waiter.wait()
             if scope.cancelled_caught:
                 answer = await self._last_answer(call, request, waiter, asks=left_s == 0)
             may_wait = False
             return None if answer is None else (answer[0], answer[1])
         except (CommandError, StorageFull, SessionExpired, OutcomeUnknown) as error:
-            may_wait = False  # without the session, nothing waits
-            if isinstance(error, ResourceDeleted) and call.outlives(error.data):
-                Insistent(resource.client.successor(resource), self._abandon, request).issue()
+            # Without the session, or the resource, nothing waits.
+            may_wait = isinstance(error, ResourceDeleted) and call.outlives(error.data)
             raise
         finally:
             del self._waiters[request]
@@ -175,16 +178,22 @@ class Waiting(Proxy):
         Cancelled, or out of time, it withdraws; then OperationTimeout is raised, or OutcomeUnknown
         where the cluster could not be asked whether it counted. `again`: it goes on through the
         loss of a session, after which the cluster knows nothing of it any more, with these
-        arguments; else SessionExpired is raised.
+        arguments once it has had the first ones; else SessionExpired is raised.
         """
         budget = Budget(timeout)
+
+        def taken() -> None:
+            nonlocal args
+            args = again or args
+
         while True:
             try:
-                answer = await self._requests.wait(operation, *args, left_s=budget.seconds())
+                answer = await self._requests.wait(
+                    operation, *args, left_s=budget.seconds(), on_taken=taken
+                )
             except (SessionExpired, OutcomeUnknown):
                 if again is None:
                     raise
-                args = again
                 answer = None
                 await checkpoint()
                 if budget.seconds() != 0.0:

@@ -69,6 +69,8 @@ class _Party:
     session: int
     number: int
     has_left: bool = False
+    is_past: bool = False
+    """It has left an earlier round: only its own caller may still want to hear that all have."""
 
 
 DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
@@ -102,6 +104,12 @@ class DoubleBarrier(Waiting):
         party, _ = await self._wait(
             DoubleBarrierMachine.enter, timeout=timeout, wanted="all parties"
         )
+        me, parties = caller(), _PARTIES.get(self._resource, [])
+        parties[:] = [
+            attrs.evolve(one, is_past=one.has_left)
+            for one in parties
+            if not (one.has_left and one.caller() in (None, me))
+        ]
         self._keep(party)
 
     async def leave(self, *, timeout: Duration | None = None) -> None:
@@ -139,7 +147,9 @@ class DoubleBarrier(Waiting):
         parties, me = _PARTIES.get(self._resource, []), ref(caller())
         mine = next((one for one in reversed(parties) if one.caller == me), None)
         here = self._client.session_id
-        found = mine or next((one for one in parties if one.session == here), None)
+        found = mine or next(
+            (one for one in parties if one.session == here and not one.is_past), None
+        )
         if found is None:
             return None
         parties.remove(found)

@@ -12,7 +12,7 @@ import anyio
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.counter import Counter
 
@@ -43,12 +43,22 @@ class IdGenerator(Proxy):
     async def next(self, **options: Unpack[WriteOptions]) -> int:
         """Return an id."""
         self._client.check_alone(f"next() of {self!r}")
-        while not self._left:
-            async with self._fetching:  # one at a time, or those of a later block came first
-                if not self._left:
-                    self._left = await self.block(self._block, **options)
+        if not self._left:
+            await self._fetch(options)
         first, self._left = self._left[0], self._left[1:]
         return first
+
+    async def _fetch(self, options: WriteOptions) -> None:
+        """See to it that an id is left. One at a time, or those of a later block came first."""
+        budget = Budget(options.get("timeout"))
+        with budget.limit(f"{self!r}: another task's block has not come in time", self._client):
+            await self._fetching.acquire()
+        try:
+            if not self._left:
+                rest: WriteOptions = {**options, "timeout": budget.seconds()}
+                self._left = await self.block(self._block, **rest)
+        finally:
+            self._fetching.release()
 
     async def block(self, size: int, **options: Unpack[WriteOptions]) -> range:
         """Return so many ids at once, which follow one another."""

@@ -57,7 +57,7 @@ class Tree(Mapped[V], Generic[V]):
 
         With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
         applied) where its parent is absent, unless `parents` are to be made as well, with None as
-        their value; and where its parent is owned.
+        their value (`value` where the tree's type has no None); and where its parent is owned.
         """
         data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
         owner = MINE if owned else NOBODY
@@ -116,7 +116,9 @@ class Tree(Mapped[V], Generic[V]):
         Raises ConditionFailed (not applied) where it has children and is not to be `recursive`.
         """
         found = await self._write(TreeMachine.cut, _checked(path), recursive, **options)
-        return 0 if found is None else found[1]
+        revision, count = found or (0, 0)
+        self._revision = max(self._revision, revision)
+        return count
 
     async def get(self, path: str, **options: Unpack[ReadOptions]) -> V | None:
         """Return the value of a node, or None where there is none. Raises DecodeError."""

@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from random import Random
 from typing import Any
 
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core import choice
+from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
 
 Program = Callable[[folkmoot.Cluster, folkmoot.Cluster], Awaitable[None]]
@@ -151,5 +154,195 @@ def test_a_grant_that_was_said_to_be_lost_stays_lost_and_passes_on() -> None:
         with suppress(folkmoot.SessionExpired):  # and no UsageError: it does not wait for itself
             await (await a.lock("L").acquire()).release()
         await b.lock("L").acquire(timeout=1)
+
+    run(program)
+
+
+async def _use(cluster: folkmoot.Cluster, kind: str, name: str) -> None:
+    if kind == "barrier":
+        await cluster.barrier(name, parties=3).wait()
+        return
+    entered: dict[str, Callable[[], Any]] = {
+        "lock": lambda: cluster.lock(name),
+        "locks": lambda: cluster.locks(name, "other"),
+        "semaphore": lambda: cluster.semaphore(name, permits=2).hold(2),
+        "election": lambda: cluster.election(name).lead(),
+        "double_barrier": lambda: cluster.double_barrier(name, parties=2),
+        "group": lambda: cluster.group(name).join(1),
+    }
+    async with entered[kind]():
+        await anyio.sleep(0.002)
+
+
+@pytest.mark.parametrize(
+    "kind", ["lock", "locks", "semaphore", "election", "barrier", "double_barrier", "group"]
+)
+def test_first_uses_that_are_cancelled_amid_deletions_leave_nothing_owned(kind: str) -> None:
+    """A first use goes by name and may make the resource anew; its withdrawal goes by the id."""
+    random = Random(kind)
+
+    async def use(cluster: folkmoot.Cluster, name: str) -> None:
+        await anyio.sleep(random.uniform(0, 0.006))
+        with suppress(TimeoutError, folkmoot.CommandError, folkmoot.GrantLost):
+            async with asyncio.timeout(random.uniform(0, 0.012)):
+                await _use(cluster, kind, name)
+
+    async def delete(cluster: folkmoot.Cluster, name: str) -> None:
+        await anyio.sleep(random.uniform(0, 0.004))
+        with suppress(folkmoot.CommandError):
+            await cluster.delete(name)
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        for name in (f"r{number}" for number in range(60)):
+            await asyncio.gather(delete(b, name), *(use(a, name) for _ in range(4)))
+        await anyio.sleep(1)
+        (found,) = await b.client.admin("owners", a.client.session_id - 1, "", 1)
+        assert not [one for one in found["owns"] if any(one["counts"].values())]
+
+    run(program)
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_claim_that_a_hand_over_withdraws_is_not_granted_by_its_late_answer(fails: bool) -> None:
+    """Reproduces two clients that held one lock."""
+
+    async def slow(cluster: folkmoot.Cluster) -> None:
+        async with cluster.lock("slow"):
+            with anyio.CancelScope(shield=True):
+                await anyio.sleep(4)
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        working = asyncio.create_task(slow(a))
+        await anyio.sleep(1)
+        asking = asyncio.create_task(a.lock("L").acquire())
+        await anyio.sleep(0.0001)
+        with suppress(folkmoot.OperationTimeout):
+            async with a.hand_over(timeout=2 if fails else 10):
+                pass
+        await b.lock("L").acquire(timeout=1)
+        with pytest.raises(folkmoot.Unavailable if fails else folkmoot.ClosedError):
+            await asking
+        with pytest.raises(folkmoot.LockLost):
+            await working
+
+    run(program)
+
+
+def test_a_hand_over_ends_children_that_asyncio_cancels_together_with_their_locks() -> None:
+    async def shard(cluster: folkmoot.Cluster, name: str) -> None:
+        async with cluster.lock(name):
+            await anyio.sleep_forever()
+
+    async def lead(cluster: folkmoot.Cluster) -> None:
+        async with cluster.election("e").lead(), asyncio.TaskGroup() as children:
+            for name in "xy":
+                children.create_task(shard(cluster, name))
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        leading = asyncio.create_task(lead(a))
+        await anyio.sleep(1)
+        async with a.hand_over() as offer:
+            pass
+        assert sorted(await b.take_over(offer)) == ["e", "x", "y"]
+        with pytest.raises(folkmoot.LeadershipLost):
+            await leading
+
+    run(program)
+
+
+def test_a_join_that_has_failed_is_not_repeated_by_the_next_session() -> None:
+    async def join() -> None:
+        async with folkmoot.open() as cluster:
+            with pytest.raises(folkmoot.ConditionFailed):
+                await cluster.group("g").join("second", name="x", timeout=15).__aenter__()
+            await anyio.sleep(60)
+
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            async with cluster.group("g").join("first", name="x"):
+                process = simulation.start(join)
+                await anyio.sleep(1.07)
+                simulation.pause(process, 8)
+                await anyio.sleep(25)
+            await anyio.sleep(10)
+            assert not await cluster.group("g").members()
+            await process
+
+    simulate(main, seed=1)
+
+
+def test_a_wait_that_never_arrived_says_the_count_of_its_latch_again() -> None:
+    async def wait() -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.map("warm").set("a", 1)
+            await anyio.sleep(2)
+            await cluster.latch("batch", count=1).wait()
+
+    async def main(simulation: Simulation) -> None:
+        process = simulation.start(wait)
+        await anyio.sleep(1)
+        simulation.partition(process, seconds=10)
+        await anyio.sleep(20)
+        async with folkmoot.open() as cluster:
+            await cluster.latch("batch").count_down()
+            assert await process.ended(10)
+
+    simulate(main, seed=1)
+
+
+def test_a_leave_that_timed_out_does_not_stand_for_the_party_of_the_next_round() -> None:
+    """Each call runs in a task of its own, as under `asyncio.wait_for` in Python 3.11."""
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        x, y = (one.double_barrier("d", parties=2) for one in (a, b))
+        await asyncio.gather(x.enter(), y.enter())
+        impatient = asyncio.create_task(x.leave(timeout=1))
+        with pytest.raises(folkmoot.OperationTimeout):
+            await impatient
+        await y.leave()
+        await asyncio.gather(x.enter(), y.enter())
+        await asyncio.gather(x.leave(timeout=5), y.leave(timeout=5))
+
+    run(program)
+
+
+def test_the_timeout_for_an_id_counts_the_wait_behind_other_tasks() -> None:
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            ids = cluster.id_generator("ids")
+            await ids.next()
+            simulation.partition(1)
+            simulation.partition(2)
+            began = simulation.time
+            await asyncio.gather(*(ids.next(timeout=1) for _ in range(4)), return_exceptions=True)
+            assert simulation.time - began < 1.1
+            simulation.heal()
+
+    simulate(main, seed=1)
+
+
+def test_numbers_of_requests_begin_anew_and_pass_over_those_in_use(monkeypatch: Any) -> None:
+    """One that grew into the bits of a choice would count as one of several."""
+    assert (choice.NUMBER_MAX << choice.NUMBER_BITS | choice.NUMBER_MAX) <= INDEX_MAX
+    monkeypatch.setattr(choice, "NUMBER_MAX", 3)
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        semaphore = a.semaphore("s", permits=2)
+        kept = await semaphore.acquire()
+        for _ in range(7):
+            async with semaphore.hold(timeout=1) as held:
+                assert kept._holding.request != held._holding.request <= 3
+        assert (await semaphore.describe()).held == 1
+
+    run(program)
+
+
+def test_the_revision_of_a_tree_covers_a_deletion() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        tree = a.tree("t")
+        await tree.create("/a", 1)
+        created = tree.revision
+        await tree.delete("/a")
+        assert tree.revision > created
 
     run(program)

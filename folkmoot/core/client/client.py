@@ -15,7 +15,6 @@ once.
 
 from __future__ import annotations
 
-import itertools
 import logging
 import random
 import secrets
@@ -28,6 +27,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core.choice import numbers
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
 from folkmoot.core.client.process_check import LoopOwner, default_name
@@ -116,8 +116,8 @@ class Client:
         self._resources: weakref.WeakValueDictionary[tuple[str, str], ResourceHandle] = (
             weakref.WeakValueDictionary()
         )
-        self.numbers = itertools.count(1)
-        """Names for what proxies ask of machines, each used once."""
+        self.numbers = numbers()
+        """Names for what proxies ask of machines."""
         self.open_choices = 0
         """Calls of `wait_any` that are under way."""
         self._dropped: deque[Target] = deque()
@@ -283,11 +283,6 @@ class Client:
         self._resources[name, type_name] = resource
         weakref.finalize(resource, self._dropped.append, target).atexit = False
         return resource
-
-    def successor(self, resource: ResourceHandle) -> ResourceHandle:
-        """Return what the name of a resource means now: the same one, unless it was deleted."""
-        old = resource.target
-        return self.resource(old.name, old.type_name, old.type_version, old.config)
 
     async def wait_ready(self, timeout: Duration | None = None) -> None:
         """Wait until there is a session. Raises OperationTimeout naming the addresses and what went

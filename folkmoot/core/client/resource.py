@@ -166,7 +166,7 @@ class Call(Awaited, Command, Generic[R]):
 
     def outlives(self, deleted_at: int) -> bool:
         """Whether it may act on another resource than the one that was deleted at this index: what
-        goes by name, and comes later in the log, makes a new one. See `Client.successor`.
+        goes by name, and comes later in the log, makes a new one.
         """
         is_over = self.error is not None or 0 < self.index <= deleted_at
         return not is_over and (self.by_name or not self.sequence)

@@ -110,7 +110,8 @@ class SentOperation:
         if self.by_name:
             self.target.is_refused = not self.target.known
         elif type(error) is ResourceDeleted and self.target.id != DIRECTORY:
-            self.target.deleted = True
+            # Where it was made anew this may be about the one before: then the event decides.
+            self.target.deleted = self.target.deleted or not self.target.is_made_anew
         self.error = error
         self.index = index
         self.answered = True

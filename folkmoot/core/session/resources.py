@@ -41,6 +41,7 @@ class Target:
         "deleted",
         "head_bytes_max",
         "id",
+        "is_made_anew",
         "is_refused",
         "known",
         "name",
@@ -56,6 +57,8 @@ class Target:
         self.id = 0
         self.known = False
         self.deleted = False
+        self.is_made_anew = False
+        """A command by name has reached another resource than an earlier one of this session."""
         self.is_refused = False
         """Its last operation by name was refused: nothing was made with this configuration."""
         self.note = ""
@@ -79,7 +82,7 @@ class Target:
 
     def learn(self, resource_id: int) -> None:
         """From now on operations name the id."""
-        self.id = resource_id
+        self.id, self.is_made_anew = resource_id, self.known
         self.known, self.is_refused = True, False
         self._heads = None
 
