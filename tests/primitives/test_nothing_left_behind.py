@@ -346,3 +346,39 @@ def test_the_revision_of_a_tree_covers_a_deletion() -> None:
         assert tree.revision > created
 
     run(program)
+
+
+def test_a_cancellation_that_comes_together_with_the_loss_of_a_lock_is_not_swallowed() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        grant = await a.lock("L").acquire()
+
+        async def work() -> None:
+            async with grant:
+                await anyio.sleep_forever()
+
+        working = asyncio.create_task(work())
+        await anyio.sleep(1)
+        grant._holding.on_lost("expired", 0)
+        working.cancel()
+        await asyncio.wait([working])
+        assert working.cancelled()
+
+    run(program)
+
+
+def test_a_wait_that_had_arrived_goes_on_with_the_count_of_a_reset() -> None:
+    async def wait() -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.latch("batch", count=5).wait()
+
+    async def main(simulation: Simulation) -> None:
+        process = simulation.start(wait)
+        await anyio.sleep(2)
+        simulation.partition(process, seconds=10)
+        async with folkmoot.open() as cluster:
+            await cluster.latch("batch").reset(1)
+            await anyio.sleep(20)
+            await cluster.latch("batch").count_down()
+            await process
+
+    simulate(main, seed=1)

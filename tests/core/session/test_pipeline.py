@@ -354,3 +354,15 @@ def test_an_answer_in_the_next_session_is_no_answer_to_a_frame_of_the_last() -> 
     send(pipeline, "c", 200.0)
     answer(pipeline)
     assert pipeline.answered(201.0) == 200.0
+
+
+@pytest.mark.parametrize(("ids", "is_deleted"), [([5], True), ([5, 9], False)])
+def test_a_refusal_ends_no_target_that_has_made_its_resource_anew(
+    ids: list[int], is_deleted: bool
+) -> None:
+    """The refused command may have named the one before."""
+    target = unopened()
+    for resource_id in ids:
+        target.learn(resource_id)
+    commands("a", target)[0].fail(ResourceDeleted("gone"))
+    assert target.deleted is is_deleted
