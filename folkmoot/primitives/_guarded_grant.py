@@ -30,7 +30,6 @@ held for the cluster until it is given back, which is done when the body has end
 
 from __future__ import annotations
 
-import asyncio
 import warnings
 from collections.abc import Awaitable, Callable
 from inspect import isawaitable
@@ -411,8 +410,6 @@ class Grant:
 
     def __init__(self, holding: Holding) -> None:
         self._holding = holding
-        self._cancellations = 0
-        """How often asyncio had cancelled the task when it entered."""
 
     @property
     def token(self) -> int:
@@ -494,9 +491,7 @@ class Grant:
         holding.check()
         scope = anyio.CancelScope()
         self.guard(scope)
-        task = running_task()
-        holding.begin_body(task)
-        self._cancellations = _cancellations(task)
+        holding.begin_body(running_task())
         scope.__enter__()
         return self
 
@@ -512,8 +507,6 @@ class Grant:
         task = holding.task
         holding.end_body()
         rest = _leave(scope, kind, error, trace)
-        if rest is None and error is not None and _cancellations(task) > self._cancellations:
-            rest = error  # asyncio has merged the scope's cancellation with one from outside
         if isinstance(rest, RuntimeError) and task not in (None, running_task()):
             rest = left_elsewhere(f"{holding.title}")
         await self.body_ended(rest)
@@ -643,11 +636,6 @@ def check_function(function: object) -> None:
     """Raise UsageError for what was called already."""
     if not callable(function):
         raise UsageError(f"run({function!r}): give the function itself, run(job), not run(job())")
-
-
-def _cancellations(task: object) -> int:
-    """Count the cancellations that asyncio has asked of a task; trio has only scopes."""
-    return task.cancelling() if isinstance(task, asyncio.Task) else 0
 
 
 def _leave(

@@ -121,10 +121,12 @@ class ForwardedReads:
 
     - Bound to one leader in one term: when either changes, all of them are lost (bug C3).
     - A question without an answer after an election timeout is lost: messages can be.
+    - After a refusal nothing is asked for a heartbeat's time: the server that refuses has too many
+      reads, or has started again and leads no more, and would be asked as fast as it answers.
     - No question's number is used again, not even by this server's next life.
     """
 
-    __slots__ = ("_asked", "_count", "_question", "_state", "_waiting")
+    __slots__ = ("_asked", "_count", "_question", "_rests_until", "_state", "_waiting")
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -133,6 +135,7 @@ class ForwardedReads:
         self._asked: dict[int, tuple[float, list[int]]] = {}
         """Question -> (when it was asked, the tokens that it is for), in that order."""
         self._question = state.rng.getrandbits(60)
+        self._rests_until: float | None = None
         self._count = 0
 
     def add(self, token: int) -> None:
@@ -148,14 +151,15 @@ class ForwardedReads:
 
     @property
     def deadline(self) -> float:
-        """When the oldest question has waited too long."""
+        """When the oldest question has waited too long, or the next one may be asked."""
+        due = math.inf if self._rests_until is None else self._rests_until
         for asked_at, _ in self._asked.values():
-            return asked_at + self._state.config.election_timeout_s
-        return math.inf
+            return min(due, asked_at + self._state.config.election_timeout_s)
+        return due
 
     def flush(self) -> None:
         """Ask the leader one question for everything that waits."""
-        if not self._waiting:
+        if not self._waiting or self._rests_until is not None:
             return
         state = self._state
         assert state.leader is not None, "reads wait for a leader, and none is known"
@@ -172,10 +176,13 @@ class ForwardedReads:
             reads = [ReadState(token, reply.index) for token in tokens]
             self._state.effects.reads.extend(reads)
         elif tokens:
+            self._rests_until = self._state.now + self._state.config.heartbeat_s
             self._lost(tokens, "refused by the leader")
 
     def expire(self) -> None:
         """Give up the questions that have waited for an election timeout."""
+        if self._rests_until is not None and self._state.now >= self._rests_until:
+            self._rests_until = None
         timeout_s = self._state.config.election_timeout_s
         while self._asked:
             question, (asked_at, tokens) = next(iter(self._asked.items()))
@@ -189,7 +196,7 @@ class ForwardedReads:
         """Give up everything: the leader or the term changed."""
         tokens = [token for _, asked in self._asked.values() for token in asked]
         tokens += self._waiting
-        self._asked, self._waiting, self._count = {}, [], 0
+        self._asked, self._waiting, self._count, self._rests_until = {}, [], 0, None
         if tokens:
             self._lost(tokens, "leader changed")
 

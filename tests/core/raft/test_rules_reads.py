@@ -413,3 +413,25 @@ def test_status_is_plain_data() -> None:
     assert json.loads(json.dumps(status))["progress"]["2"]["inflight_batches"] == 1
     assert status["role"] == "leader"
     assert isinstance(to(2, server.wait(0.1), Append)[0], Append)
+
+
+def test_a_follower_that_was_refused_rests_before_it_asks_again() -> None:
+    """Reproduces seed 309934: a leader that had started again was asked as fast as it refused."""
+    server = Single()
+    server.step(2, append(1))
+    (question,) = questions(read(server, 1))
+    server.step(2, ReadIndexReply(1, question, 0))
+    assert not questions(read(server, 2))
+    rest_s = server.raft.deadline() - server.now
+    assert rest_s == pytest.approx(RaftConfig().heartbeat_s)
+    assert not questions(server.wait(rest_s / 2))
+    assert questions(server.wait(rest_s / 2))
+
+
+def test_a_new_leader_is_asked_at_once_though_the_old_one_has_refused() -> None:
+    server = Single()
+    server.step(2, append(1))
+    (question,) = questions(read(server, 1))
+    server.step(2, ReadIndexReply(1, question, 0))
+    server.step(3, append(2))
+    assert questions(read(server, 2))
