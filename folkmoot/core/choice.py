@@ -14,7 +14,7 @@ until the client says that nothing of them waits any more.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextvars import ContextVar
 from itertools import chain, repeat
 
@@ -37,6 +37,8 @@ def numbers() -> Iterator[int]:
     return chain.from_iterable(repeat(range(1, NUMBER_MAX + 1)))
 
 
-def next_request(numbers: Iterator[int]) -> int:
-    """Return the number for a request of the running task."""
-    return CHOICE.get() | next(numbers)
+def next_request(numbers: Iterator[int], in_use: Container[int]) -> int:
+    """Return the number for a request of the running task. One may last while they begin anew."""
+    while (request := CHOICE.get() | next(numbers)) in in_use:
+        pass
+    return request

@@ -179,10 +179,8 @@ class Claims:
         self._tasks: Counter[tuple[ref[Any], str]] = Counter()
 
     def new_request(self, numbers: Iterator[int]) -> int:
-        """Return a number that no claim here has: one may be held while they begin anew."""
-        while (request := next_request(numbers)) in self._claims:
-            pass
-        return request
+        """Return a number that no claim here has."""
+        return next_request(numbers, self._claims)
 
     async def obtain(
         self,

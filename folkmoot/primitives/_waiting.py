@@ -89,7 +89,8 @@ class _Requests:
         `on_taken` is called when the cluster has said that it has the command.
         """
         self._resource.client.check_alone(f"to wait for {self._title}")
-        resource, request = self._resource, next_request(self._resource.client.numbers)
+        resource = self._resource
+        request = next_request(resource.client.numbers, self._waiters)
         if not self._waiters:
             resource.listen(self)
         waiter = self._waiters[request] = Waiter[Answer]()
@@ -105,7 +106,8 @@ class _Requests:
             return None if answer is None else (answer[0], answer[1])
         except (CommandError, StorageFull, SessionExpired, OutcomeUnknown) as error:
             # Without the session, or the resource, nothing waits.
-            may_wait = isinstance(error, ResourceDeleted) and call.outlives(error.data)
+            deleted_at = error.data if isinstance(error, ResourceDeleted) else None  # of the event
+            may_wait = deleted_at is not None and call.outlives(deleted_at)
             raise
         finally:
             del self._waiters[request]

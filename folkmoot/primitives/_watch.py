@@ -29,6 +29,7 @@ listing of a map that is longer than one page are made alike:
 
 from __future__ import annotations
 
+import itertools
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -163,10 +164,11 @@ class Feed:
     def __init__(self) -> None:
         self._watches: dict[int, Watch[Any]] = {}
         self._filters = Subscriptions()
+        self._numbers = itertools.count(1)
 
     def join(self, watch: Watch[Any], resource: ResourceHandle) -> int:
         """Add a watch; return its number."""
-        number = next(resource.client.numbers)
+        number = next(self._numbers)
         if not self._watches:
             resource.listen(self)
         self._watches[number] = watch

@@ -51,7 +51,7 @@ class IdGenerator(Proxy):
     async def _fetch(self, options: WriteOptions) -> None:
         """See to it that an id is left. One at a time, or those of a later block came first."""
         budget = Budget(options.get("timeout"))
-        with budget.limit(f"{self!r}: another task's block has not come in time", self._client):
+        with budget.limit(f"{self!r}: no id was asked for within the timeout", self._client):
             await self._fetching.acquire()
         try:
             if not self._left:

@@ -142,8 +142,9 @@ class Lock(Entered):
         Prefer `hold`: nothing is guarded until the grant is entered with `async with`, and a grant
         that is forgotten is held until the session ends. A `timeout` of 0 does not wait for others.
 
-        `ttl`: held for longer, the body is cancelled, and the lock passes on when that has ended;
-        `extend` gives more time. Without it a lock is held for as long as its session lives.
+        `ttl`: held for longer, the body is cancelled, and the lock passes on when that has ended,
+        or at once if the grant was not entered; `extend` gives more time. Without it a lock is
+        held for as long as its session lives.
         `label`: what operators see in `describe`.
 
         Cancelled, the wait is withdrawn, and the lock given back if it was granted meanwhile.

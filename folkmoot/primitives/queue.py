@@ -316,10 +316,10 @@ class Queue(Proxy, Generic[V]):
     async def get(self, *, timeout: Duration | None = None) -> V:
         """Take the next item, acknowledge it, and return its value.
 
-        Cancelled, it takes nothing. If this process dies before it has used the value, the item
-        is gone: `take` is safer. The acknowledgement is not waited for; if the session ends before
-        that arrives, the item comes again. With a `timeout` of 0, WouldBlock is raised where there
-        is none.
+        Cancelling a task takes nothing. But if the process dies, or Ctrl-C strikes, before the
+        value is used, the item is gone: `take` is safer. The acknowledgement is not waited for; if
+        the session ends before that arrives, the item comes again. With a `timeout` of 0,
+        WouldBlock is raised where there is none.
         """
         try:
             task = await self.obtain(timeout=timeout)
@@ -334,7 +334,7 @@ class Queue(Proxy, Generic[V]):
         if task.held and self._client.leaving is None:
             task._holding.let_go()  # noqa: SLF001 - of this module
         else:
-            await task.release()
+            await task.release()  # which raises that it is lost, or waits for a hand-over to say so
         return task.value
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:

@@ -462,8 +462,8 @@ class Lock(Entered[_lock.Lock]):
         that is forgotten is held until the session ends. A `timeout` of 0 does not wait for others.
 
         `ttl`: held for longer, the body is told (see `held.lost`), and the lock passes on when that
-        has ended; `extend` gives more time. Without it a lock is held for as long as its session
-        lives. `label`: what operators see in `describe`.
+        has ended, or at once if the grant was not entered; `extend` gives more time. Without it a
+        lock is held for as long as its session lives. `label`: what operators see in `describe`.
 
         Interrupted by Ctrl-C, the wait is withdrawn, and the lock given back if it was granted
         meanwhile. Raises LockTimeout (not held, withdrawn), UsageError where this thread has the
@@ -1506,10 +1506,10 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     def get(self, *, timeout: Duration | None = None) -> V:
         """Take the next item, acknowledge it, and return its value.
 
-        Interrupted by Ctrl-C, it takes nothing. If this process dies before it has used the value,
-        the item is gone: `take` is safer. The acknowledgement is not waited for; if the session
-        ends before that arrives, the item comes again. With a `timeout` of 0, WouldBlock is raised
-        where there is none.
+        Cancelling a task takes nothing. But if the process dies, or Ctrl-C strikes, before the
+        value is used, the item is gone: `take` is safer. The acknowledgement is not waited for; if
+        the session ends before that arrives, the item comes again. With a `timeout` of 0,
+        WouldBlock is raised where there is none.
         """
         return self._run(lambda: self._async.get(timeout=timeout))
 
@@ -1874,7 +1874,7 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
 
         With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
         applied) where its parent is absent, unless `parents` are to be made as well, with None as
-        their value; and where its parent is owned.
+        their value (`value` where the tree's type has no None); and where its parent is owned.
         """
         return self._run(
             lambda: self._async.create(path, value, owned=owned, parents=parents, **options)

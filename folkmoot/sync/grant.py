@@ -114,6 +114,7 @@ class Grant:
         self._entered = self._body.enter()
         if not self.held:  # revoked just before it had a body, it may have passed on already
             self.__exit__(None, None, None)
+            self.check()  # one of the two raises
         return self
 
     def __exit__(

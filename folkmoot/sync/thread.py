@@ -569,7 +569,7 @@ def warn_of_blocking() -> None:
     if (in_trio or _get_running_loop() is not None) and "ipykernel" not in sys.modules:
         warn(
             "folkmoot.sync blocks the event loop that runs in this thread: use folkmoot.open() and "
-            "await there, or call this with asyncio.to_thread",
+            "await there, or call this in a thread (asyncio.to_thread, trio.to_thread)",
             RuntimeWarning,
         )
 

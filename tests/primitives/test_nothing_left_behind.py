@@ -333,6 +333,16 @@ def test_numbers_of_requests_begin_anew_and_pass_over_those_in_use(monkeypatch: 
             async with semaphore.hold(timeout=1) as held:
                 assert kept._holding.request != held._holding.request <= 3
         assert (await semaphore.describe()).held == 1
+        latch = a.latch("l", count=1)
+        async with anyio.create_task_group() as tasks, a.map("m").watch() as changes:
+            tasks.start_soon(latch.wait)
+            for _ in range(7):
+                async with a.map("m").watch():
+                    with pytest.raises(folkmoot.OperationTimeout):
+                        await latch.wait(timeout=0.1)
+            await latch.count_down()
+            await a.map("m").set("k", 1)
+            await anext(changes)
 
     run(program)
 
@@ -382,3 +392,29 @@ def test_a_wait_that_had_arrived_goes_on_with_the_count_of_a_reset() -> None:
             await process
 
     simulate(main, seed=1)
+
+
+def test_a_timeout_that_meets_a_deletion_is_told_as_one_of_the_two() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        outcomes = set()
+        for step in range(40):
+            waiting = asyncio.create_task(a.latch(f"l{step}", count=1).wait(timeout=0.5))
+            await anyio.sleep(0.49 + step * 0.0005)
+            await b.delete(f"l{step}")
+            await asyncio.wait([waiting])
+            outcomes.add(type(waiting.exception()))
+        assert outcomes == {folkmoot.ResourceDeleted, folkmoot.OperationTimeout}
+
+    run(program)
+
+
+def test_a_get_does_not_return_an_item_that_was_lost_before_its_acknowledgement() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        queue = a.queue("q")
+        await queue.put(1)
+        task = await queue.obtain()
+        task._holding.on_lost("expired", 0)  # between the two steps of `wait_any(queue.get)`
+        with pytest.raises(folkmoot.NotHeld):
+            await queue._got(task)
+
+    run(program)

@@ -76,6 +76,23 @@ def test_a_grant_without_a_body_passes_on_when_it_is_revoked(
         assert held.token > grant.token
 
 
+def test_a_body_does_not_begin_if_its_grant_passes_on_as_it_is_entered(
+    cluster: folkmoot.sync.Cluster,
+) -> None:
+    lock = cluster.lock("revoked on entering")
+    grant = lock.acquire()
+    enter = grant._body.enter
+
+    def enter_late() -> Any:
+        lock.extend(grant, 0.01)
+        assert grant.lost.wait(30)
+        return enter()
+
+    with mock.patch.object(grant._body, "enter", enter_late), pytest.raises(folkmoot.LockLost):
+        with grant:
+            pytest.fail("the lock has passed on")
+
+
 def test_a_body_hears_of_a_lost_lock_in_every_way(
     cluster: folkmoot.sync.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -452,7 +452,8 @@ class Machine:
     @property
     def stays_until(self) -> int:
         """The index up to which it is not removed, though it is idle: fencing tokens may run ahead
-        of the log, and those of a new machine begin with its index.
+        of the log, and those of a new machine begin with its index. Also for settings that a new
+        one might lack.
         """
         return 0
 
