@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 
 import pytest
 
@@ -39,7 +40,7 @@ def read(server: Single, *tokens: int) -> list[tuple[int, object]]:
     return list(server.turn())
 
 
-def questions(sent: list[tuple[int, object]]) -> list[int]:
+def questions(sent: Sequence[tuple[int, object]]) -> list[int]:
     return [m.question for _, m in sent if isinstance(m, ReadIndexRequest)]
 
 
