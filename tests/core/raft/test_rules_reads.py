@@ -426,7 +426,8 @@ def test_a_follower_that_was_refused_rests_before_it_asks_again() -> None:
     rest_s = server.raft.deadline() - server.now
     assert rest_s == pytest.approx(RaftConfig().heartbeat_s)
     assert not questions(server.wait(rest_s / 2))
-    assert questions(server.wait(rest_s / 2))
+    server.now = server.raft.deadline()
+    assert questions(server.wait(0))
 
 
 def test_a_new_leader_is_asked_at_once_though_the_old_one_has_refused() -> None:
