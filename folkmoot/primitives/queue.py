@@ -331,7 +331,7 @@ class Queue(Proxy, Generic[V]):
 
     async def _got(self, task: Task[V]) -> V:
         """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
-        if task.held and self._client.leaving is None:
+        if task.held:  # a hand-over ends it in the step in which it begins
             task._holding.let_go()  # noqa: SLF001 - of this module
         else:
             await task.release()  # which raises that it is lost, or waits for a hand-over to say so
