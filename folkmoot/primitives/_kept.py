@@ -24,6 +24,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.primitives._guarded_grant import Insistent
+from folkmoot.primitives._modify_turns import turn
 from folkmoot.primitives._options import Budget
 from folkmoot.primitives._values import Values
 from folkmoot.primitives.group_machine import GroupMachine
@@ -56,7 +57,8 @@ class Kept(Generic[V]):
         """Under which it is known; if it is given by the cluster, once it is entered."""
         self._resource = resource
         self._values = values
-        self._data = values.encode(name, value)
+        self._value, self._data = value, values.encode(name, value)
+        """What the next session is to say: the last that has been applied, or may be."""
         self._request = 0
         self._timeout = timeout
         """So long it waits for a name that another has."""
@@ -64,15 +66,26 @@ class Kept(Generic[V]):
 
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the value, which others see. Watches hear Changed."""
-        if self._rejoin is None or not self._rejoin.is_wanted:
-            raise UsageError(f"{self!r} is not entered, or was left: use `async with ... as me`")
-        before, self._data = self._data, self._values.encode(self.name, value)
-        try:
-            await self._resource.command(GroupMachine.join, *self._args(), timeout=timeout)
-        except FolkmootError as error:
-            if error.applied == "no":
-                self._data = before  # or it would come true with the next session
-            raise
+        await self._update(lambda _: value, timeout)
+
+    async def _update(self, change: Callable[[V], V], timeout: Duration | None) -> None:
+        """One at a time, so that none builds on one that then turns out not to be applied."""
+        left = Budget(timeout)
+        async with turn(self._resource, self.name, left):
+            if self._rejoin is None or not self._rejoin.is_wanted:
+                raise UsageError(
+                    f"{self!r} is not entered, or was left: use `async with ... as me`"
+                )
+            before, value = (self._value, self._data), change(self._value)
+            data = self._values.encode(self.name, value)
+            call = self._resource.send(GroupMachine.join, self.name, data, self._request)
+            self._value, self._data = value, data
+            try:
+                await call.wait(left.seconds())
+            except BaseException as error:
+                if not call.sequence or getattr(error, "applied", None) == "no":
+                    self._value, self._data = before
+                raise
 
     async def __aenter__(self) -> Self:
         if self._rejoin is not None:

@@ -91,10 +91,10 @@ class _Requests:
         self._resource.client.check_alone(f"to wait for {self._title}")
         resource = self._resource
         request = next_request(resource.client.numbers, self._waiters)
+        call, may_wait = resource.send(operation, request, *args), True
         if not self._waiters:
             resource.listen(self)
         waiter = self._waiters[request] = Waiter[Answer]()
-        call, may_wait = resource.send(operation, request, *args), True
         try:
             with anyio.move_on_after(left_s) as scope:
                 await call.waiter.wait()  # without giving it up when the time has run out

@@ -342,7 +342,8 @@ class Watch(Generic[C]):
             if self._end is not None:
                 raise self._end
             if self._is_cut:
-                return await self._read_state()
+                self._first = await self._read_state()
+                continue  # it may have been closed meanwhile
             self._resource.client.check_process()
             self._waiter = Waiter()
             await self._waiter.wait()
@@ -363,11 +364,14 @@ class Watch(Generic[C]):
     def cut(self) -> None:
         """Forget what is buffered: the next read begins with the present state."""
         if self._end is None:
-            self._is_cut = True
-            self._first = None
-            self._buffer.clear()
-            self._size_bytes = 0
-            self._wake()
+            self._forget()
+
+    def _forget(self) -> None:
+        self._is_cut = True
+        self._first = None
+        self._buffer.clear()
+        self._size_bytes = 0
+        self._wake()
 
     def end(self, error: FolkmootError) -> None:
         """End it with an error, behind what is buffered."""
@@ -403,7 +407,7 @@ class Watch(Generic[C]):
                 if self._end is not None:
                     raise self._end
         except BaseException:
-            self.cut()
+            self._forget()  # also where it has ended: what is buffered lies behind a hole
             raise
         finally:
             self._room = self._buffer_max

@@ -39,27 +39,19 @@ class Instance:
 class Registration(Kept[Instance]):
     """An instance that is listed while its body runs: `name`, `set_healthy(False)`."""
 
-    def __init__(self, resource: Any, values: Any, name: str, value: Instance) -> None:
-        super().__init__(resource, values, name, value)
-        self._instance = value
-
     async def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
         """Say whether it can be used. Watches hear Changed."""
-        await self._change(timeout, is_healthy=is_healthy)
+        await self._update(lambda old: attrs.evolve(old, is_healthy=is_healthy), timeout)
 
     async def set_metadata(
         self, metadata: dict[str, Any], *, timeout: Duration | None = None
     ) -> None:
         """Say something else of it: its load, say. Watches hear Changed."""
-        await self._change(timeout, metadata=metadata)
+        await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
 
     async def update(self, value: Instance, *, timeout: Duration | None = None) -> None:
         """Change all of it: address, metadata and health. Watches hear Changed."""
-        self._instance = value
         await super().update(value, timeout=timeout)
-
-    async def _change(self, timeout: Duration | None, **what: Any) -> None:
-        await self.update(attrs.evolve(self._instance, **what), timeout=timeout)
 
 
 @instead(

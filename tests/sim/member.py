@@ -64,7 +64,7 @@ class Member:
         self.life = 0
         """How often it has been started."""
         self.is_up = False
-        self.is_paused = False
+        self.is_paused, self._paused_at = False, 0.0
         self.after_pause: list[Callable[[], None]] = []
         self.strike = ""
         """The point at which it is to crash next."""
@@ -390,13 +390,15 @@ class Member:
 
     def pause(self) -> None:
         """Stand still, as a stopped process does; time goes on, and what arrives waits."""
-        self.is_paused = True
+        if not self.is_paused:
+            self.is_paused, self._paused_at = True, self.world.scheduler.now
         self.world.trace.add("pause", self.name)
 
     def resume(self) -> None:
         """Go on with everything that has arrived meanwhile."""
         if self.is_up and self.is_paused:
             self.is_paused = False
+            self.world.strangers.resumed(self._paused_at)
             self.world.trace.add("resume", self.name)
             waiting, self.after_pause = self.after_pause, []
             for act in waiting:

@@ -77,6 +77,11 @@ class Strangers:
         """Whether one is there, or left a moment ago: what it has said may be acted on now."""
         return self.present is not None or self.world.scheduler.now < self._left_at + HEARD_S
 
+    def resumed(self, paused_at: float) -> None:
+        """A server goes on, and acts only now on what it was told while it stood still."""
+        if paused_at < self._left_at + HEARD_S:
+            self._left_at = self.world.scheduler.now
+
     # -- of this one, without its disk ---------------------------------------------------------
 
     def come_back_blank(self, node_id: NodeId, then: Callable[[], None]) -> None:

@@ -202,10 +202,12 @@ class Client:
     async def leave(self, *, hurried: bool = False) -> None:
         """Send what was issued and close the session, for a bounded time. Idempotent.
 
+        Guards are told first: the cluster passes on what they hold before its answer is here.
         `hurried`: do not connect again for it.
         """
         if self._running and not self._home.is_fork:
             self._running = False
+            self._tell_guards(ConnectionState.CLOSED, 0)
             self.core.close(self._now(), hurried=hurried)
             self._wakeup.set()
             with anyio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
@@ -333,7 +335,7 @@ class Client:
         `session_id` is that of the session under which it was granted (see `Call.session_id`): if
         that has ended already, the guard hears so at once, from within this call.
         """
-        if self.state is ConnectionState.CLOSED:
+        if not self._running or self.state is ConnectionState.CLOSED:
             guard.on_lost("closed", 0)
         elif session_id not in (0, self.session_id):
             guard.on_lost("expired", 0)
@@ -596,9 +598,7 @@ class Client:
         if state is ConnectionState.CLOSED:
             self._why_closed = cause
         if state in (ConnectionState.EXPIRED, ConnectionState.CLOSED):
-            guards, self._guards = self._guards, {}
-            for guard in guards:
-                guard.on_lost(state.value, change.index)
+            self._tell_guards(state, change.index)
         for resource in list(self._resources.values()):
             for listener in tuple(resource.listeners):
                 listener.on_state(state, cause)
@@ -606,6 +606,11 @@ class Client:
             observer.add(change)
         for ready in tuple(self._ready):
             ready.announce(state, self.core.closed)
+
+    def _tell_guards(self, state: ConnectionState, index: int) -> None:
+        guards, self._guards = self._guards, {}
+        for guard in guards:
+            guard.on_lost(state.value, index)
 
 
 def _several(what: str) -> UsageError:

@@ -9,7 +9,7 @@ the next command opens the resource again.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from folkmoot.core.client_frames import DIRECTORY, pack_resource
@@ -30,7 +30,7 @@ def check_name(name: object, bytes_max: int) -> None:
 class Target:
     """A resource as operations name it.
 
-    - `id` is valid while `known`; it is forgotten with the session that learned it.
+    - Operations name the `id` while it is `known`; it is forgotten with the session that learned it.
     - `deleted` is for ever: the resource of that id is gone, and its name may mean another one.
     """
 
@@ -41,6 +41,7 @@ class Target:
         "deleted",
         "head_bytes_max",
         "id",
+        "is_left",
         "is_made_anew",
         "is_refused",
         "known",
@@ -57,6 +58,8 @@ class Target:
         self.id = 0
         self.known = False
         self.deleted = False
+        self.is_left = False
+        """The session may have left the resource, so the id is not relied on any more."""
         self.is_made_anew = False
         """A command by name has reached another resource than an earlier one of this session."""
         self.is_refused = False
@@ -83,12 +86,18 @@ class Target:
     def learn(self, resource_id: int) -> None:
         """From now on operations name the id."""
         self.id, self.is_made_anew = resource_id, self.known
-        self.known, self.is_refused = True, False
+        self.known, self.is_refused = not self.is_left, False
         self._heads = None
+
+    def leave(self) -> None:
+        """From now on operations name the name: what is idle is removed when its last session
+        leaves, and the id would then say that somebody had deleted it.
+        """
+        self.is_left, self.known, self._heads = True, False, None
 
     def forget(self) -> None:
         """The session that learned the id has ended: the next operation opens it anew, by name."""
-        if self.known and self.name:
+        if self.name:
             self.known = False
             self.id = 0
             self._heads = None  # of thousands, when their session ends
@@ -176,6 +185,12 @@ class Targets:
             return target
         self._open[target.id] = target
         return None
+
+    def leave_all_but(self, resource_ids: Container[int]) -> None:
+        """The session is about to leave all other resources, and goes on."""
+        for target in self._by_name.values():
+            if target.id not in resource_ids:
+                target.leave()
 
     def session_ended(self) -> None:
         """Whatever was opened is to be opened again."""

@@ -173,7 +173,7 @@ class Traffic:
             self.pipeline.answer(first, index, values, errors, effects.answers)
         finally:
             for operation in effects.answers[begin:]:
-                if operation.by_name and operation.target.known:
+                if operation.by_name and operation.target.id:
                     self.targets.learned(operation.target)
         if index > self.seen_index:  # `saw`
             self.seen_index = index

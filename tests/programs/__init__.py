@@ -1,0 +1,1 @@
+"""Random programs that use the public proxies, in virtual time: see docs/internals/programs.md."""

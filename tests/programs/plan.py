@@ -1,0 +1,60 @@
+"""What one run does, and what may happen to it: drawn from the seed.
+
+Each run has few kinds of steps, so that its tasks meet, and few kinds of mishaps, so that the checks
+which one of them excuses are still made in the other runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from random import Random
+
+import attrs
+
+CANCELLATIONS = frozenset({"cancel", "cancel twice", "cancel scope"})
+OUTAGES = frozenset({"pause", "partition", "slow", "kill leader"})
+"""After these a session may be lost."""
+ENDS = frozenset({"close", "hand over", "fail to hand over", "kill"})
+"""After these another process takes the place of the one that was struck."""
+MISHAPS = sorted({*CANCELLATIONS, *OUTAGES, *ENDS, "delete", "evict"})
+
+SESSION_S = 2.0
+ROOMY = 1000
+
+
+@attrs.frozen(kw_only=True)
+class Plan:
+    steps: tuple[str, ...]
+    mishaps: tuple[str, ...]
+    processes: int
+    tasks: int
+    """In each process."""
+    rounds: int
+    mishap_part: float
+    """The part of steps in which a mishap strikes."""
+    outbox_max: int
+    """If it is small, any operation may be refused with Overloaded before it is sent."""
+    keeps_proxies: bool
+    """Proxies live as long as their process; else each step opens its resource anew, by name."""
+
+    @classmethod
+    def draw(cls, seed: int, steps: Iterable[str]) -> Plan:
+        random = Random(f"folkmoot programs {seed}")
+        mishaps = set(random.sample(MISHAPS, random.choice((0, 1, 1, 2, 2, 3, 5))))
+        if random.random() < 0.5:
+            mishaps.add(random.choice(sorted(CANCELLATIONS)))
+        return cls(
+            steps=tuple(random.sample(sorted(steps), random.choice((1, 1, 2, 2, 3, 4)))),
+            mishaps=tuple(sorted(mishaps)),
+            processes=random.choice((2, 2, 3)),
+            tasks=random.randint(1, 4),
+            rounds=random.randint(2, 5),
+            mishap_part=random.choice((0.1, 0.3, 0.6)),
+            keeps_proxies=random.random() < 0.5,
+            outbox_max=random.choice((2, 3, *[ROOMY] * 6)),
+        )
+
+    def has(self, *kinds: str | frozenset[str]) -> bool:
+        """Whether any of these mishaps may strike."""
+        named = (one for kind in kinds for one in ([kind] if isinstance(kind, str) else kind))
+        return any(one in self.mishaps for one in named)

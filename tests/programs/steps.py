@@ -1,0 +1,486 @@
+"""What the tasks do: one function for each way to use the proxies, with what it must then see.
+
+A step ends by itself. A companion runs beside the steps until the round is at rest. An audit runs
+once, at the end. Each is allowed to be cancelled anywhere, as a user's code is.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import anyio
+import attrs
+
+import folkmoot
+from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES
+from tests.programs.world import LOSSES, WHOLE, Turn
+
+CATCH_UP_S = 15.0
+Function = Callable[[Turn], Awaitable[None]]
+
+
+class Failed(Exception):
+    """The user's own code fails."""
+
+
+# locks and the like
+
+
+async def guarded(turn: Turn, name: str, grant: folkmoot.Grant, part: int = WHOLE) -> None:
+    """Run a body under a grant that was entered."""
+    with turn.world.holding(turn.user, name, grant, part):
+        await turn.work()
+        if turn.chance(0.2):
+            await turn.proxy("value").set(grant.token, fence=grant)
+        if turn.chance(0.1):
+            raise Failed
+
+
+async def lock(turn: Turn) -> None:
+    proxy = turn.proxy("lock", turn.random.choice("ab"))
+    if turn.chance(0.2):
+        async with proxy as grant:
+            await guarded(turn, proxy.name, grant)
+        return
+    async with proxy.hold(timeout=turn.timeout(), ttl=turn.ttl()) as grant:
+        if ttl := turn.ttl():
+            await proxy.extend(grant, ttl)
+        await guarded(turn, proxy.name, grant)
+
+
+async def lock_without_a_body(turn: Turn) -> None:
+    proxy = turn.proxy("lock", turn.random.choice("ab"))
+    grant = await proxy.acquire(timeout=turn.timeout(), ttl=turn.ttl())
+    try:
+        await turn.work()
+    finally:
+        await grant.release()
+
+
+async def lock_given_back_in_a_transaction(turn: Turn) -> None:
+    proxy = turn.proxy("lock", turn.random.choice("ab"))
+    async with proxy.hold(timeout=turn.timeout()) as grant:
+        await guarded(turn, proxy.name, grant)
+        turn.excused += [folkmoot.ConditionFailed, folkmoot.LockLost]
+        async with turn.cluster.transaction(timeout=turn.timeout()) as transaction:
+            transaction.do(grant.release)
+            transaction.do(turn.proxy("map").set, "a", 1, if_version=turn.random.choice((0, None)))
+
+
+async def nested_locks(turn: Turn) -> None:
+    turn.excused.append(folkmoot.Deadlock)
+    outer, inner = (turn.proxy("lock", one) for one in turn.random.sample("ab", 2))
+    async with outer.hold(timeout=turn.timeout(), ttl=turn.ttl()) as first:
+        with turn.world.holding(turn.user, outer.name, first, WHOLE):
+            async with inner.hold(timeout=turn.timeout()) as second:
+                await guarded(turn, inner.name, second)
+
+
+async def several_locks(turn: Turn) -> None:
+    a, b = (turn.proxy("lock", one).name for one in turn.random.sample("ab", 2))
+    async with turn.cluster.locks(a, b, timeout=turn.timeout(), ttl=turn.ttl()) as grants:
+        with turn.world.holding(turn.user, a, grants[a], WHOLE):
+            await guarded(turn, b, grants[b])
+
+
+async def semaphore(turn: Turn) -> None:
+    proxy, permits = turn.proxy("semaphore"), turn.random.randint(1, WHOLE)
+    if turn.chance(0.2):
+        turn.excused.append(folkmoot.WouldBlock)
+        grant = await proxy.drain()
+    else:
+        grant = await proxy.acquire(permits, timeout=turn.timeout(), ttl=turn.ttl())
+    async with grant:
+        with turn.world.holding(turn.user, proxy.name, grant, grant.part) as me:
+            if turn.chance(0.3):
+                me.part = 1
+                await proxy.keep(grant, 1)
+            await turn.work()
+
+
+async def read_write_lock(turn: Turn) -> None:
+    proxy = turn.proxy("read_write_lock")
+    hold, part = turn.random.choice([(proxy.read, 0), (proxy.write, WHOLE)])
+    async with hold(timeout=turn.timeout(), ttl=turn.ttl()) as grant:
+        with turn.world.holding(turn.user, proxy.name, grant, part or 0.1) as me:
+            if part and turn.chance(0.3):
+                me.part = 0.1
+                await proxy.downgrade(grant)
+            await turn.work()
+
+
+async def election(turn: Turn) -> None:
+    proxy = turn.proxy("election")
+    turn.excused += LOSSES
+
+    async def lead(term: folkmoot.Term[int]) -> None:
+        with turn.world.holding(turn.user, proxy.name, term, WHOLE):
+            if turn.chance(0.3):
+                await term.proclaim(1)
+            if turn.chance(0.3) and (waiting := await proxy.candidates()):
+                await proxy.transfer_to(turn.random.choice(waiting))
+            await turn.work()
+
+    if turn.chance(0.3):
+        await proxy.run(lead)
+        return
+    async with proxy.lead(priority=turn.random.randrange(2), timeout=turn.timeout()) as term:
+        await lead(term)
+
+
+async def first_of_several(turn: Turn) -> None:
+    kinds = [("lock", "a"), ("lock", "b"), ("semaphore", ""), ("election", ""), ("queue", "")]
+    proxies = [turn.proxy(*one) for one in turn.random.sample(kinds, turn.random.randint(2, 3))]
+    turn.excused += LOSSES if "election" in turn.plan.steps else ()
+    position, grant = await turn.cluster.wait_any(*proxies, timeout=turn.timeout())
+    async with grant:
+        if isinstance(grant, folkmoot.Task):
+            await do_job(turn, grant)
+        else:
+            part = 1 if isinstance(proxies[position], folkmoot.Semaphore) else WHOLE
+            await guarded(turn, proxies[position].name, grant, part)
+
+
+async def schedule(turn: Turn) -> None:
+    proxy = turn.proxy("schedule")
+
+    async def job(firing: folkmoot.Firing) -> None:
+        if not turn.plan.has("delete"):
+            turn.world.noted["once"].append(f"the firing at {firing.due}")
+        await guarded(turn, proxy.name, firing)
+
+    with anyio.move_on_after(0.05 + turn.moment()):
+        await proxy.run(job, catch_up=turn.chance(), overlap=turn.chance(), ends_on_error=True)
+
+
+# queues
+
+
+async def do_job(turn: Turn, task: folkmoot.Task[Any]) -> None:
+    job = task.value[0]
+    await guarded(turn, f"job {job}", task)
+    turn.world.noted["done"].append(job)
+
+
+async def queue(turn: Turn) -> None:
+    proxy, job = turn.proxy("queue"), turn.world.number()
+    if turn.chance(0.7):
+        padding = bytes(turn.random.choice((0, 0, 3000)))  # a large one is asked for separately
+        await proxy.put([job, padding], key=turn.random.choice(("", "", "k")))
+        turn.world.noted["put"].append(job)
+    way, timeout = turn.random.randrange(5), turn.timeout(may_wait_for_ever=False)
+    if way == 0:
+        turn.world.noted["done"].append((await proxy.get(timeout=timeout))[0])
+    elif way == 1:
+        _, value = await turn.cluster.wait_any(proxy.get, timeout=timeout)
+        turn.world.noted["done"].append(value[0])
+    elif way == 2:
+        task = await proxy.obtain(timeout=timeout)
+        await turn.random.choice((task.fail, task.put_back))()
+    elif way == 3:
+        with anyio.move_on_after(turn.moment()):
+            await proxy.run(partial(do_job, turn), ends_on_error=True)
+    else:
+        async with proxy.take(timeout=timeout) as task:
+            await do_job(turn, task)
+
+
+async def audit_queue(turn: Turn) -> None:
+    proxy, noted = turn.proxy("queue"), turn.world.noted
+    with anyio.fail_after(600):
+        while await proxy.size():
+            noted["done"].append((await proxy.get())[0])
+    lost = set(noted["put"]) - set(noted["done"])
+    turn.demand(not lost or turn.plan.has("delete"), f"jobs were lost: {lost}")
+    if not turn.plan.has(OUTAGES, ENDS, CANCELLATIONS):
+        noted["once"] += [f"job {job}" for job in noted["done"]]
+
+
+# waiting for others
+
+
+async def barrier(turn: Turn) -> None:
+    position = await turn.proxy("barrier").wait(timeout=turn.timeout(may_wait_for_ever=False))
+    turn.world.counts[f"passed as {position}"] += 1
+
+
+async def audit_barrier(turn: Turn) -> None:
+    first, second = (turn.world.counts[f"passed as {position}"] for position in (0, 1))
+    is_excused = turn.plan.has(CANCELLATIONS, OUTAGES, ENDS)
+    turn.demand(first == second or is_excused, f"{first} passed as first, {second} as second")
+
+
+async def double_barrier(turn: Turn) -> None:
+    proxy, counts = turn.proxy("double_barrier"), turn.world.counts
+    with anyio.move_on_after(0.05 + turn.moment()):
+        async with proxy:
+            counts["inside"] += 1
+            try:
+                is_excused = turn.plan.has(OUTAGES, ENDS, "delete")
+                turn.demand(
+                    counts["inside"] <= 2 or is_excused, "three are inside a double barrier"
+                )
+                await turn.work()
+            finally:
+                counts["inside"] -= 1
+
+
+async def latch(turn: Turn) -> None:
+    proxy, counts = turn.proxy("latch", str(turn.world.round), count=3), turn.world.counts
+    if turn.chance():
+        counts[proxy.name] += 1
+        await proxy.count_down()
+    await proxy.wait(timeout=turn.timeout(may_wait_for_ever=False))
+    turn.demand(counts[proxy.name] >= 3, "a latch has opened early")
+
+
+async def counter(turn: Turn) -> None:
+    proxy = turn.proxy("counter")
+    wanted = await proxy.add() + turn.random.randrange(3)
+    found = await proxy.wait_for(at_least=wanted, timeout=turn.timeout(may_wait_for_ever=False))
+    turn.demand(found.value >= wanted, f"waiting for {wanted} has given {found}")
+
+
+async def rate_limiter(turn: Turn) -> None:
+    await turn.proxy("rate_limiter").acquire(timeout=turn.timeout())
+
+
+async def id_generator(turn: Turn) -> None:
+    found = await turn.proxy("id_generator").next(timeout=turn.timeout())
+    if not turn.plan.has("delete"):
+        turn.world.noted["once"].append(f"the id {found}")
+
+
+# data, and those who follow it
+
+
+async def write_map(turn: Turn) -> None:
+    proxy, key, value = turn.proxy("map"), turn.random.choice("abc"), turn.world.number()
+    calls = [
+        partial(proxy.set, key, value, ttl=turn.ttl()),
+        partial(proxy.set, "c", value, owned=True),
+        partial(proxy.set_many, dict.fromkeys("ab", value)),
+        partial(proxy.delete, key),
+        proxy.clear,
+    ]
+    for call in turn.random.choices(calls, (3, 1, 1, 2, 0.5), k=3):
+        await call(timeout=turn.timeout())
+
+
+async def modify(turn: Turn) -> None:
+    turn.world.counts["increments begun"] += 1
+    try:
+        await turn.proxy("value", "n").modify(lambda n: (n or 0) + 1, timeout=turn.timeout())
+    except folkmoot.FolkmootError as error:
+        turn.world.counts["increments begun"] -= error.applied == "no"
+        raise
+    turn.world.counts["increments"] += 1
+
+
+async def audit_modify(turn: Turn) -> None:
+    found, counts = await turn.proxy("value", "n").get() or 0, turn.world.counts
+    least, most = 0 if turn.plan.has("delete") else counts["increments"], counts["increments begun"]
+    turn.demand(least <= found <= most, f"{found} increments, not {least} to {most}")
+
+
+async def follow(kind: str, read: str, turn: Turn) -> None:
+    """Keep a copy by a watch: each change fits it, and in the end it is what the cluster has."""
+    proxy, copy, revision = turn.proxy(kind), dict[str, Any](), 0
+    async with proxy.watch(initial=True, buffer=turn.buffer()) as changes:
+
+        async def take_one() -> None:
+            nonlocal copy, revision
+            change = await anext(changes)
+            turn.demand(change.revision >= revision, f"{change} comes behind {revision}")
+            revision = change.revision
+            if isinstance(change, folkmoot.Resync):
+                turn.world.counts["resyncs"] += 1
+                copy = dict(change.snapshot)
+                return
+            turn.demand(copy.pop(change.key, None) == change.old, f"{change} does not fit {copy}")
+            if isinstance(change, folkmoot.Changed):
+                copy[change.key] = change.value
+
+        async def is_level() -> bool:
+            return revision > 0 and copy == dict(await getattr(proxy, read)())
+
+        await read_until(turn, take_one, is_level, f"a copy of the {kind} stays behind")
+
+
+async def read_until(
+    turn: Turn,
+    take_one: Callable[[], Awaitable[None]],
+    is_level: Callable[[], Awaitable[bool]],
+    problem: str,
+) -> None:
+    """Read, impatiently and with pauses, until the round is at rest and the reader has caught up."""
+    patience_s = turn.moment()
+    while not turn.world.resting.is_set():
+        with anyio.move_on_after(patience_s) as scope:
+            await take_one()
+            await turn.work()
+        patience_s = min(2 * patience_s + 0.001, 0.5) if scope.cancelled_caught else turn.moment()
+    with anyio.move_on_after(CATCH_UP_S) as scope:
+        while not await is_level():
+            with anyio.move_on_after(0.5):
+                await take_one()
+    turn.demand(not scope.cancelled_caught, problem)
+
+
+async def join(turn: Turn) -> None:
+    proxy, name = turn.proxy("group"), turn.random.choice(("", "x"))
+    turn.excused.append(folkmoot.ConditionFailed)
+    async with proxy.join(1, name=name, timeout=turn.random.choice((0, 0.3))) as me:
+        if turn.chance():
+            await me.update(2, timeout=turn.timeout())
+        is_there = me.name in await proxy.members()
+        is_excused = turn.plan.has(OUTAGES, "delete") or turn.user.is_ending
+        turn.demand(is_there or is_excused, f"{me} is not listed")
+
+
+async def stay_registered(turn: Turn) -> None:
+    proxy, address = turn.proxy("registry"), str(turn.world.number())
+    async with proxy.register("service", address) as me:
+        is_healthy = None
+        with suppress(folkmoot.FolkmootError):
+            await me.set_healthy(False)
+            is_healthy = False
+        await turn.world.resting.wait()
+        with anyio.move_on_after(CATCH_UP_S) as scope:
+            while not (turn.plan.has("delete") or turn.user.is_ending):
+                found = await proxy.instances("service", unhealthy=True)
+                mine = [one.is_healthy for one in found if one.address == address]
+                if len(mine) == 1 and is_healthy in (None, mine[0]):
+                    break
+                await anyio.sleep(0.5)
+        turn.demand(not scope.cancelled_caught, f"{me} is not listed as it should be")
+
+
+async def register(turn: Turn) -> None:
+    async with turn.proxy("registry").register("service", "somewhere"):
+        await turn.work()
+
+
+async def watch_briefly(turn: Turn) -> None:
+    proxy = turn.proxy(turn.random.choice(("map", "group", "semaphore", "election", "counter")))
+    with anyio.move_on_after(turn.moment()):
+        async with proxy.watch(initial=turn.chance()) as changes:
+            await anext(changes)
+
+
+# topics
+
+
+async def publish(turn: Turn) -> None:
+    proxy = turn.proxy("topic")
+    for _ in range(turn.random.randint(1, 3)):
+        await proxy.publish(turn.world.number())
+
+
+async def subscribe(turn: Turn) -> None:
+    proxy, seen = turn.proxy("topic"), list[int]()
+    async with proxy.subscribe(since=turn.random.choice((None, 0)), buffer=turn.buffer()) as reader:
+        turn.world.noted["read"].append((reader.revision, seen))
+
+        async def take_one() -> None:
+            seen.append((await anext(reader)).revision)
+
+        async def is_level() -> bool:
+            return bool(reader.revision >= (await proxy.describe()).newest)
+
+        await read_until(turn, take_one, is_level, "a subscriber stays behind")
+
+
+async def consume(turn: Turn) -> None:
+    await publish(turn)
+    proxy, is_automatic = turn.proxy("topic"), turn.chance()
+    with anyio.move_on_after(0.02 + turn.moment()):
+        async with proxy.cursor("c", since=0, auto_ack=is_automatic, buffer=turn.buffer()) as one:
+            async for message in one:
+                await turn.work()
+                turn.world.noted["consumed"].append(message.revision)
+                if not is_automatic:
+                    await message.ack()
+
+
+async def consume_exactly_once(turn: Turn) -> None:
+    await publish(turn)
+    proxy, results = turn.proxy("topic"), turn.proxy("counter_map")
+    with anyio.move_on_after(0.02 + turn.moment()):
+        async with proxy.cursor("once", since=0, auto_ack=False, buffer=turn.buffer()) as one:
+            async for message in one:
+                async with turn.cluster.transaction() as transaction:
+                    transaction.do(results.add, str(message.revision))
+                    transaction.do(message.ack)
+
+
+async def audit_exactly_once(turn: Turn) -> None:
+    if not turn.plan.has("delete"):
+        proxy, done = turn.proxy("topic"), dict(await turn.proxy("counter_map").items())
+        rest = await _revisions(proxy.cursor("once", since=0, auto_ack=False))
+        wanted = {
+            str(one): 1 for one in await _revisions(proxy.subscribe(since=0)) if one not in rest
+        }
+        turn.demand(done == wanted, f"{done} were consumed, not {wanted}")
+
+
+async def audit_topic(turn: Turn) -> None:
+    if turn.plan.has("delete"):
+        return
+    proxy, noted = turn.proxy("topic"), turn.world.noted
+    whole, rest = [await _revisions(one) for one in (proxy.subscribe(since=0), _cursor(proxy))]
+    for since, seen in noted["read"]:
+        wanted = [revision for revision in whole if revision > since][: len(seen)]
+        turn.demand(seen == wanted, f"a subscriber from {since} has read {seen}, not {wanted}")
+    lost = set(whole) - {*noted["consumed"], *rest}
+    turn.demand(not lost, f"a cursor has passed over {lost}")
+
+
+def _cursor(topic: folkmoot.Topic[int]) -> Any:
+    return topic.cursor("c", since=0, auto_ack=False)
+
+
+async def _revisions(reader: Any) -> list[int]:
+    found: list[int] = []
+    with suppress(TimeoutError):
+        async with reader:
+            while True:
+                found.append((await asyncio.wait_for(anext(reader), 0.5)).revision)
+    return found
+
+
+async def audit_once(turn: Turn) -> None:
+    twice = [what for what, count in Counter(turn.world.noted["once"]).items() if count > 1]
+    turn.demand(not twice, f"this came twice: {twice}")
+
+
+@attrs.frozen
+class Use:
+    step: Function
+    companion: Function | None = None
+    audit: Function | None = None
+
+
+USES = {
+    use.step.__name__: use
+    for use in (
+        *map(Use, (lock, lock_without_a_body, lock_given_back_in_a_transaction, nested_locks)),
+        *map(Use, (several_locks, semaphore, read_write_lock, election, first_of_several)),
+        *map(Use, (schedule, double_barrier, latch, counter, rate_limiter, id_generator)),
+        Use(watch_briefly),
+        Use(queue, audit=audit_queue),
+        Use(barrier, audit=audit_barrier),
+        Use(modify, audit=audit_modify),
+        Use(write_map, partial(follow, "map", "items")),
+        Use(join, partial(follow, "group", "members")),
+        Use(register, stay_registered),
+        Use(publish, subscribe, audit_topic),
+        Use(consume, audit=audit_topic),
+        Use(consume_exactly_once, audit=audit_exactly_once),
+    )
+}
