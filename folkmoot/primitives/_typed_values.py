@@ -7,8 +7,9 @@ Reading is strict: a field declared int takes no "12", no True and no 1.0. Field
 and the class has not are passed over, and fields with a default may be missing, so that programs of
 two versions can share a map.
 
-A value that its declared type would not take back is refused when it is written. (Members of
-unions, literals and the lengths of tuples are not checked.) What has no plain form gets one:
+What is written is read back at once, and refused unless it comes back with the same types and
+lengths: cattrs writes whatever it can iterate or finds the fields in. What has no plain form gets
+one:
 
     datetime, date, time, UUID, Decimal, paths, IP addresses    text, as they print themselves
     timedelta                                                   seconds
@@ -20,25 +21,25 @@ unions, literals and the lengths of tuples are not checked.) What has no plain f
 
 from __future__ import annotations
 
-import dataclasses
 import json
 from collections.abc import Callable, Mapping, Sequence, Set
 from datetime import time, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any, ClassVar, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
 from uuid import UUID
 
-import attrs
 import cattrs
 from cattrs.cols import is_namedtuple
 from cattrs.gen import make_mapping_unstructure_fn
 from cattrs.preconf.json import make_converter
 
 from folkmoot.core.errors import UsageError
+from folkmoot.primitives._typed_fields import ABSENT, Fields, field_types, has_fields
 
 _PLAIN = (int, float, str, bool, bytes)
+_LEAVES = frozenset({*_PLAIN, type(None)})
 _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
 
@@ -48,14 +49,16 @@ class Structure:
     Raises UsageError for a type that cannot be.
     """
 
-    __slots__ = ("_converter", "_exact", "_kind")
+    __slots__ = ("_brief", "_converter", "_exact", "_fields", "_kind", "_raw_bytes")
 
     def __init__(self, kind: Any, *, raw_bytes: bool) -> None:
         if isinstance(kind, str):
             raise UsageError(f"type={kind!r} is no type: write codec={kind!r}, or type=dict, say")
         self._kind = kind
-        self._exact = isinstance(kind, type) and (attrs.has(kind) or dataclasses.is_dataclass(kind))
-        self._converter = _converter(raw_bytes)
+        self._exact = isinstance(kind, type) and has_fields(kind)
+        self._raw_bytes = raw_bytes
+        self._converter, self._fields = _converter(raw_bytes, is_brief=False)
+        self._brief: cattrs.Converter | None = None
         error = self._refusal(kind)
         if error is not None:
             field, wrong = self._at_fault(kind)
@@ -90,9 +93,80 @@ class Structure:
         except cattrs.BaseValidationError as error:
             raise ValueError("; ".join(cattrs.transform_error(error))) from error
 
+    def essence(self, data: object) -> object:
+        """Return plain data that is equal for all data of one value, whichever version wrote it."""
+        if self._brief is None:
+            self._brief, _ = _converter(self._raw_bytes, is_brief=True)
+        return self._brief.unstructure(self.put_together(data), unstructure_as=self._kind)
+
+    def check(self, value: object, data: object) -> None:
+        """Raise TypeError unless the value comes back from what it was written as."""
+        try:
+            back = self.put_together(data)
+        except Exception as error:
+            raise TypeError(f"it could not be read back: {error}") from error
+        loss = self._loss(value, back)
+        if loss:
+            raise TypeError(f"${loss}")
+
+    def _loss(self, value: Any, back: Any) -> str:
+        """Say where and how what has come back differs; empty: nothing is lost.
+
+        Two leaves of one type are not compared: a class may set a field anew each time it is made.
+        """
+        kind = type(value)
+        if kind in _LEAVES and kind is type(back):
+            return ""
+        if isinstance(value, Mapping) and isinstance(back, Mapping):
+            return self._loss_of_items(value, back)
+        if _is_collection(value) and _is_collection(back):
+            return self._loss_of_elements(value, back)
+        if kind is type(back):
+            for name in self._fields.stored(kind) if has_fields(kind) else ():
+                if loss := self._loss(getattr(value, name, ABSENT), getattr(back, name, ABSENT)):
+                    return f".{name}{loss}"
+            return ""
+        if has_fields(kind):
+            is_kept = type(back) is dict  # no type was declared
+        else:
+            is_plain, plain = kind in _LEAVES or type(back) in _LEAVES, self._converter.unstructure
+            is_kept = value == back or (is_plain and plain(value) == plain(back))
+        if is_kept:
+            return ""
+        return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
+
+    def _loss_of_items(self, value: Mapping[Any, Any], back: Mapping[Any, Any]) -> str:
+        plain = self._converter.unstructure
+        if not value.keys() <= back.keys():  # where no type was declared they come back as text
+            value, back = ({plain(key): one[key] for key in one} for one in (value, back))
+        for key, item in value.items():
+            if key not in back:
+                return f": key {key!r} would come back as another, or not at all"
+            if loss := self._loss(item, back[key]):
+                return f"[{key!r}]{loss}"
+        return ""
+
+    def _loss_of_elements(self, value: Any, back: Any) -> str:
+        if len(value) != len(back):
+            return f": of {len(value)} elements, {len(back)} would come back"
+        if isinstance(value, Set) or isinstance(back, Set):
+            if value == back:
+                return ""
+            plain = self._converter.unstructure
+            value, back = (sorted(one, key=lambda item: repr(plain(item))) for one in (value, back))
+        for position, pair in enumerate(zip(value, back, strict=True)):
+            if loss := self._loss(*pair):
+                return f"[{position}]{loss}"
+        return ""
+
     def field_refused(self, value: object, encode: Callable[[object], bytes]) -> str:
         """Name the field for which a value cannot be encoded; empty: it is not a field."""
-        for name, kind in _fields(self._kind) if self._exact and type(value) is self._kind else ():
+        if not self._exact or type(value) is not self._kind:
+            return ""
+        stored = self._fields.stored(self._kind)
+        for name, kind in field_types(self._kind).items():
+            if name not in stored:
+                continue
             try:
                 encode(self._converter.unstructure(getattr(value, name), unstructure_as=kind))
             except Exception:  # noqa: BLE001 - whatever it is, the value was refused for it
@@ -116,7 +190,7 @@ class Structure:
         waiting: list[tuple[str, object]] = [("", kind)]
         for path, whole in waiting:
             prefix = f"{path}." if path else ""
-            parts = [(prefix + name, part) for name, part in _fields(whole)]
+            parts = [(prefix + name, part) for name, part in field_types(whole).items()]
             parts += [(path, part) for part in get_args(whole) if not isinstance(part, list)]
             refused = [(where, part) for where, part in parts if self._refusal(part) is not None]
             if not refused:
@@ -126,21 +200,17 @@ class Structure:
         return "", kind
 
 
-def _fields(kind: object) -> list[tuple[str, object]]:
-    """The fields of a class, with their types; none where the types cannot be told."""
-    try:
-        hints = get_type_hints(kind) if isinstance(kind, type) else {}
-    except Exception:  # noqa: BLE001 - a name that is not defined, mostly
-        return []
-    return [(name, inner) for name, inner in hints.items() if get_origin(inner) is not ClassVar]
+def _is_collection(value: object) -> bool:
+    return isinstance(value, Sequence | Set) and not isinstance(value, str | bytes | bytearray)
 
 
-def _converter(raw_bytes: bool) -> cattrs.Converter:
+def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fields]:
     converter = make_converter(unstruct_collection_overrides={Set: _in_order})
     for kind in _PLAIN:
         if raw_bytes or kind is not bytes:  # in JSON, cattrs makes text of bytes
             converter.register_structure_hook(kind, _strict)
             converter.register_unstructure_hook(kind, _checked(kind))
+    converter.register_unstructure_hook(float, _checked(float, float))  # 1 is written as 1.0 is
     for printed in _PRINTED:
         converter.register_structure_hook(printed, _from_text)
         converter.register_unstructure_hook(printed, _checked(printed, str))
@@ -152,8 +222,9 @@ def _converter(raw_bytes: bool) -> cattrs.Converter:
     converter.register_unstructure_hook_factory(_is_stored_by_name, lambda _: _to_name)
     converter.register_unstructure_hook_factory(_has_number_keys, _write_number_keys)
     _tell_types_of_named_tuples(converter)
+    fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
-    return converter
+    return converter, fields
 
 
 def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
@@ -222,7 +293,7 @@ def _container_of(kind: object) -> type | None:
     origin = get_origin(kind) or kind
     if not isinstance(origin, type) or issubclass(origin, str | bytes | bytearray):
         return None
-    if attrs.has(origin) or dataclasses.is_dataclass(origin) or issubclass(origin, Mapping):
+    if has_fields(origin) or issubclass(origin, Mapping):
         return dict
     return list if issubclass(origin, Sequence | Set) else None
 
@@ -295,6 +366,8 @@ def _has_number_keys(kind: object) -> bool:
         return False
     key = get_args(kind)[0]
     key = getattr(key, "__supertype__", key)  # of a NewType
+    if isinstance(key, type) and issubclass(key, Enum):
+        return all(isinstance(member.value, int | float) for member in key)
     return isinstance(key, type) and issubclass(key, (int, float))
 
 

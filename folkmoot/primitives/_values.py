@@ -13,13 +13,16 @@ used; the bytes do not say how they were made, and name no classes:
     codec=object        anything with `encode(value) -> bytes` and `decode(bytes) -> value`
 
 With type= and codec="json" the data of the fields goes into JSON.
+
+EQUAL VALUES may be stored as different bytes: the keys of a dict are in another order, or the class
+has gained a field since. Servers compare bytes, so proxies ask `Values.essence` where those differ.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from typing import Any, Generic, Literal, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 import attrs
 
@@ -45,6 +48,8 @@ class Codec(Protocol[V]):
 
 SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
+_OF_ONE_FORM = (type(None), bool, int, str, bytes)
+"""Types whose equal values are always equal bytes."""
 
 
 class DecodeError(FolkmootError):
@@ -86,7 +91,7 @@ class Values(Generic[V]):
     resources without keys stand under "".
     """
 
-    __slots__ = ("_decode", "_encode", "_limit", "_where", "name")
+    __slots__ = ("_decode", "_encode", "_essence", "_limit", "_where", "name")
 
     def __init__(
         self,
@@ -96,7 +101,7 @@ class Values(Generic[V]):
         bytes_max: Callable[[], int],
         where: str = "value",
     ) -> None:
-        self.name, self._encode, self._decode = _functions(type, codec)
+        self.name, self._encode, self._decode, self._essence = _functions(type, codec)
         self._limit = bytes_max
         self._where = where
 
@@ -138,6 +143,23 @@ class Values(Generic[V]):
         except DecodeError as error:
             return cast("V", Undecodable(key, data, str(error)))
 
+    def essence(self, data: bytes) -> bytes:
+        """Return bytes that are the same for all stored forms of one value.
+
+        What cannot be read equals only itself.
+        """
+        try:
+            return self._essence(data)
+        except Exception:  # noqa: BLE001 - whatever a codec raises
+            return data
+
+    def has_other_forms(self, data: bytes) -> bool:
+        """Say whether the value of these bytes may be stored as other bytes, too."""
+        try:
+            return type(self._decode(data)) not in _OF_ONE_FORM
+        except Exception:  # noqa: BLE001 - whatever a codec raises
+            return False
+
     def _at(self, key: str) -> str:
         return f"{self._where} {key!r}" if key else self._where
 
@@ -145,7 +167,11 @@ class Values(Generic[V]):
         return f"<values of {self.name}>"
 
 
-_Functions = tuple[str, Callable[[Any], bytes], Callable[[bytes], Any]]
+class _Functions(NamedTuple):
+    name: str
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    essence: Callable[[bytes], bytes]
 
 
 def _functions(kind: object, codec: Any) -> _Functions:
@@ -153,7 +179,7 @@ def _functions(kind: object, codec: Any) -> _Functions:
     if codec == "bytes":
         if kind not in (None, bytes):
             raise UsageError(f'codec="bytes" stores bytes, not {_type_name(kind)}')
-        return "bytes", _same_bytes, _same_bytes
+        return _Functions("bytes", _same_bytes, _same_bytes, _same_bytes)
     if codec == "msgpack":
         name, encode, decode = "msgpack", pack, _from_msgpack
     elif codec == "json":
@@ -161,13 +187,14 @@ def _functions(kind: object, codec: Any) -> _Functions:
     elif callable(getattr(codec, "encode", None)) and callable(getattr(codec, "decode", None)):
         if kind is not None:
             raise UsageError("give either type= or a codec of your own, not both")
-        return type(codec).__name__, codec.encode, codec.decode
+        name, encode, decode = type(codec).__name__, codec.encode, codec.decode
+        return _Functions(name, encode, decode, lambda data: encode(decode(data)))
     else:
         raise UsageError(
             f'codec={codec!r}: "msgpack", "json", "bytes" or an object with encode and decode'
         )
     if kind is None:
-        return name, encode, decode
+        return _Functions(name, encode, decode, lambda data: encode(_in_order(decode(data))))
     return _structured(kind, name, encode, decode)
 
 
@@ -180,17 +207,31 @@ def _structured(
 
     def encode_structure(value: object) -> bytes:
         try:
-            return encode(structure.take_apart(value))
+            data = encode(structure.take_apart(value))
         except Exception as error:
             field = structure.field_refused(value, encode)
             if not field:
                 raise
             raise TypeError(f"field {field}: {error}") from error
+        if kind not in _OF_ONE_FORM:
+            structure.check(value, decode(data))
+        return data
 
     def decode_structure(data: bytes) -> object:
         return structure.put_together(decode(data))
 
-    return f"{name} of {_type_name(kind)}", encode_structure, decode_structure
+    def essence(data: bytes) -> bytes:
+        return encode(_in_order(structure.essence(decode(data))))
+
+    return _Functions(f"{name} of {_type_name(kind)}", encode_structure, decode_structure, essence)
+
+
+def _in_order(data: Any) -> Any:
+    """Return plain data with the keys of all its dicts sorted."""
+    if isinstance(data, dict):
+        keys = sorted(data, key=lambda key: (type(key) is bytes, key))
+        return {key: _in_order(data[key]) for key in keys}
+    return [*map(_in_order, data)] if isinstance(data, list | tuple) else data
 
 
 def _type_name(kind: object) -> str:

@@ -6,13 +6,15 @@ import dataclasses
 import enum
 import subprocess
 import sys
+import threading
 from collections import Counter
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, NamedTuple, NewType, TypedDict
-from uuid import UUID
+from typing import Any, Generic, Literal, NamedTuple, NewType, TypedDict, TypeVar
+from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import attrs
 import hypothesis.strategies as st
@@ -29,6 +31,10 @@ class Color(enum.Enum):
 
 class Level(enum.IntEnum):
     LOW = 1
+
+
+class Rank(enum.Enum):
+    FIRST = 1
 
 
 class Planet(enum.Enum):
@@ -177,6 +183,7 @@ ID = UUID(int=5)
         (dict[int, str], {1: "a", -2: "b"}),
         (dict[UserId, dict[Level, int]], {UserId(1): {Level.LOW: 2}}),
         (dict[float, int], {0.1: 1}),
+        (dict[Rank, int], {Rank.FIRST: 1}),
         (Counter[int], Counter({7: 2})),
         (Point, Point(1, ID)),
         (Row, {"a": 1, "id": ID}),
@@ -301,6 +308,111 @@ def test_what_cannot_be_stored_is_refused_with_key_and_type(
     place = f"^map 'm', key 'k': codec .* cannot write this {type(value).__name__}: .*"
     with pytest.raises(UsageError, match=place + why):
         values(kind).encode("k", value)
+
+
+@attrs.frozen
+class Name:
+    name: str
+
+
+@attrs.frozen
+class FullName(Name):
+    family: str = ""
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Name, FullName("a", "b")),
+        (Name | None, FullName("a", "b")),
+        (list[Name], [Name("a"), FullName("a", "b")]),
+        (frozenset[Name], frozenset({FullName("a", "b")})),
+        (dict[str, Name], {"k": FullName("a", "b")}),
+        (list[str], "abc"),
+        (set[str], "abc"),
+        (list[str], {"a": 1}),
+        (list[int], b"abc"),
+        (tuple[int, int], (1, 2, 3)),
+        (Point, (1, ID, 2)),
+        (Literal["a"], "b"),
+        (Color, Rank.FIRST),
+        (Rank, Level.LOW),
+        (int, Color.RED),
+        (Path, 5),
+        (datetime, date(2026, 1, 2)),
+        (date, datetime(2026, 1, 2, 3, tzinfo=UTC)),
+        (dict[int | None, int], {1: 1}),
+        (Any, {1: 2}),
+    ],
+)
+def test_what_would_not_come_back_is_refused(kind: Any, value: Any, codec: str) -> None:
+    """Reproduces values that were stored, and then were others, or could not be read."""
+    job = dataclasses.make_dataclass("Job", [("part", kind)])
+    with pytest.raises(UsageError, match="part"):
+        values(job, codec).encode("k", job(value))
+    if kind is not Any or codec == "json":
+        with pytest.raises(UsageError, match="cannot write"):
+            values(kind, codec).encode("k", value)
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+@pytest.mark.parametrize(
+    ("kind", "value", "back"),
+    [
+        (list[int], (1, 2), [1, 2]),
+        (set[int], [2, 1], {1, 2}),
+        (str, Color.RED, "red"),
+        (Any, {"a": {ID}, "b": (Name("n"),)}, {"a": [str(ID)], "b": [{"name": "n"}]}),
+        (Any, {ID: Level.LOW}, {str(ID): 1}),
+        (
+            datetime,  # in the repeated hour, which equals no time of another zone
+            datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin")),
+            datetime(2026, 10, 25, 0, 30, tzinfo=UTC),
+        ),
+    ],
+)
+def test_another_form_that_loses_nothing_is_taken(
+    kind: Any, value: Any, back: Any, codec: str
+) -> None:
+    job = dataclasses.make_dataclass("Job", [("part", kind)])
+    typed = values(job, codec)
+    assert typed.decode("k", typed.encode("k", job(value))) == job(back)
+
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass(frozen=True)
+class Ticket:
+    name: str
+    id: UUID = dataclasses.field(init=False, default_factory=uuid4)
+    cache: Any = dataclasses.field(init=False, compare=False, default_factory=object)
+
+
+@attrs.define
+class Attempts(Generic[T]):
+    _seen: list[T] = attrs.field(init=False, factory=list)
+    before: Attempts[T] | None = attrs.field(init=False, default=None)
+    unset: int = attrs.field(init=False)
+    guard: threading.Event = attrs.field(init=False, factory=threading.Event)
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+def test_fields_that_init_does_not_take_are_stored(codec: str) -> None:
+    """Reproduces an id that was another one at each read."""
+    tickets, ticket = values(list[Ticket], codec), Ticket("a")
+    assert tickets.decode("k", tickets.encode("k", [ticket])) == [ticket]
+    without = values(codec=codec).encode("k", [{"name": "a"}])  # as 0.1.0 has written it
+    assert tickets.decode("k", without)[0].id != ticket.id
+
+    typed, attempts = values(Attempts[UUID], codec), Attempts[UUID]()
+    attempts.before = Attempts()
+    attempts.before._seen.append(ID)
+    back = typed.decode("k", typed.encode("k", attempts))
+    assert back.before._seen == [ID]
+    assert back.guard is not attempts.guard
+    assert not hasattr(back, "unset")
 
 
 @pytest.mark.parametrize("value", [float("inf"), b"x", {1}])
