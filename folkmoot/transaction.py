@@ -3,7 +3,7 @@
 The cluster's half is `core/state/together.py`. Here each operation is a proxy's ordinary method. It
 begins when the transaction ends, up to its command, and goes on with the answer:
 
-    1. `do` notes a method and its arguments
+    1. `do` notes a method and a copy of its arguments
     2. the body has ended: each method runs up to where it waits, and its command is collected
     3. all commands leave in one frame, and their answers come
     4. each method goes on, decodes its answer, and returns: that is its outcome's value
@@ -11,11 +11,12 @@ begins when the transaction ends, up to its command, and goes on with the answer
 
 from __future__ import annotations
 
+import copy
 import types
-from collections.abc import Callable, Coroutine, Generator, Mapping
+from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping, MappingView
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
 
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.client.together import Together
@@ -36,6 +37,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 _OWNERS = (Proxy, Grant, ResourceHandle, Delivery, Consumer)
 """Whose methods can be a part of a transaction."""
+_UNCHANGING = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Outcome(Generic[R]):
@@ -116,9 +118,12 @@ class Transaction:
 
         Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
         `value` once the transaction is done. It has to be a single command, and sees what those
-        before it do.
+        before it do. The arguments count as they are now: they are copied by `copy.deepcopy`. One
+        that cannot be copied must not be changed before the body has ended.
         """
-        method: Any = operation.func if type(operation) is partial else operation
+        if type(operation) is partial:
+            return self.do(operation.func, *operation.args, *args, **(operation.keywords | options))
+        method: Any = operation
         owner = getattr(method, "__self__", None)
         # Of any other function only the first command would be a part of the transaction.
         if not isinstance(owner, _OWNERS):
@@ -129,7 +134,11 @@ class Transaction:
             raise UsageError("do(..., timeout=): give it to all: cluster.transaction(timeout=...)")
         if isinstance(owner, Grant) and operation == owner.release:
             return self._add((Outcome(method, args), release_together, (owner,), {}))
-        return self._add((Outcome(method, args), operation, args, options))
+        given = tuple(map(_as_it_is_now, args))
+        how = {
+            name: one if name == "fence" else _as_it_is_now(one) for name, one in options.items()
+        }
+        return self._add((Outcome(method, given), operation, given, how))
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
         """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
@@ -192,6 +201,20 @@ class Transaction:
             if type(call.error) is ResourceBroken:
                 call.error.add_note("all that this transaction had changed before is broken, too")
                 raise call.error
+
+
+def _as_it_is_now(argument: Any) -> object:
+    """Return a copy: a method encodes its arguments only when the body has ended."""
+    if type(argument) in _UNCHANGING or isinstance(argument, _OWNERS):
+        return argument
+    if isinstance(argument, Iterator | MappingView):
+        return [*map(_as_it_is_now, cast("Iterator[object]", argument))]
+    try:
+        return copy.deepcopy(argument)
+    except Exception:  # noqa: BLE001 - it has a lock in it, say, which its codec leaves out
+        if isinstance(argument, Mapping):
+            return {key: _as_it_is_now(value) for key, value in argument.items()}
+        return argument
 
 
 def _title(operation: Callable[..., object], args: tuple[object, ...]) -> str:

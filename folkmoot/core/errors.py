@@ -21,6 +21,7 @@ message names the thing, the value, and what to do.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 from typing import Any, ClassVar, Literal, cast
 
@@ -31,8 +32,8 @@ class FolkmootError(Exception):
     """Base of every error that the package raises on purpose."""
 
     code: str = "error"
-    applied: ClassVar[Applied] = "no"
-    """Whether the operation has changed anything."""
+    applied: Applied = "no"
+    """Whether the operation has changed anything. Its class says it, but for `partly_done`."""
     hint: ClassVar[str] = ""
 
     def __str__(self) -> str:
@@ -392,6 +393,18 @@ BY_CODE: dict[str, type[FolkmootError]] = {error.code: error for error in _tree(
 """Wire code -> class. Codes are unique (checked below) and never change their meaning."""
 
 assert len(BY_CODE) == len(_tree(FolkmootError)), "two errors share a wire code"
+
+
+def partly_done(error: FolkmootError, done: str) -> FolkmootError:
+    """Return the error for a method of several commands that has failed after it had `done` some.
+
+    It says "maybe", since "yes" would say that all was done. It is a copy, as one error may be the
+    answer to many calls.
+    """
+    partly = copy.copy(error)
+    partly.args = (f"{Exception.__str__(error)}; before that, {done}",)
+    partly.applied = "maybe"
+    return partly
 
 
 _OF_SERVERS = (SequenceGap, ResultExpired, ResourceDeleted, ResourceBroken, AnswerTooLarge)

@@ -17,7 +17,7 @@ import attrs
 
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
@@ -126,8 +126,17 @@ class List(Proxy, Generic[V]):
         return self._values.decode("", data)
 
     async def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove the first value that is equal; say whether there was one."""
-        return await self._write(ListMachine.remove, self._values.encode("", value), **options)
+        """Remove the first value that is equal (see `index`); say whether there was one.
+
+        In a transaction only one that is stored as the same bytes is found.
+        """
+        data, left = self._values.encode("", value), Budget(options.get("timeout"))
+        while not await self._write(ListMachine.remove, data, **options):
+            found = await self._find_other_form(data, timeout=left.seconds())
+            if found is None:
+                return False
+            data, options["timeout"] = found[1], left.seconds()
+        return True
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
         """Remove all values."""
@@ -142,19 +151,33 @@ class List(Proxy, Generic[V]):
         return self._values.decode("", values[0]) if values else None
 
     async def all(self, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return all values. Those of a list longer than a page are read one page after another."""
-        found: list[bytes] = []
-        while True:
-            start = len(found)
-            (page, length), _ = await self._read(ListMachine.slice, start, sys.maxsize, **options)
-            found += page
-            if not page or len(found) >= length:
-                return [self._values.decode_among("", data) for data in found]
+        """Return all values, at one revision."""
+        (found, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
+        return [self._values.decode_among("", data) for data in found]
 
     async def index(self, value: V, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the first position of a value, or None where it is not there."""
-        found, _ = await self._read(ListMachine.index, self._values.encode("", value), **options)
-        return found
+        """Return the first position of a value, or None where it is not there.
+
+        A dict or a class may be stored in another form: with its keys in another order, or by
+        another version. Where the same form is not there, all values are read to look for those.
+        """
+        data, left = self._values.encode("", value), Budget(options.get("timeout"))
+        position, _ = await self._read(ListMachine.index, data, **options)
+        if position is not None:
+            return position
+        options["timeout"] = left.seconds()
+        found = await self._find_other_form(data, **options)
+        return None if found is None else found[0]
+
+    async def _find_other_form(
+        self, data: bytes, **options: Unpack[ReadOptions]
+    ) -> tuple[int, bytes] | None:
+        """Return the position and the bytes of the first value that is equal to that of `data`."""
+        if not self._values.has_other_forms(data):
+            return None
+        (stored, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
+        essence, wanted = self._values.essence, self._values.essence(data)
+        return next(((at, one) for at, one in enumerate(stored) if essence(one) == wanted), None)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ListDescription:
         """Return what an operator wants to know."""
@@ -169,7 +192,7 @@ class List(Proxy, Generic[V]):
         """Return a watch of the list, to be entered with `async with`.
 
         It yields Inserted, Replaced, Removed and, after `clear` and where changes were missed,
-        Resync with the first page of values (256 KiB). With `initial`, a Resync comes first.
+        Resync with all values. With `initial`, a Resync comes first.
         """
         read = self._values.decode_among
         changes: dict[str, Callable[[Any, int], ListChange[V]]] = {
@@ -183,8 +206,8 @@ class List(Proxy, Generic[V]):
             "cleared": lambda _, index: Resync([], index),
         }
 
-        def first_page(answer: Any) -> list[V]:
+        def everything(answer: Any) -> list[V]:
             return [read("", one) for one in answer[0]]
 
-        source = ListMachine.slice, changes, first_page, 0, sys.maxsize
+        source = ListMachine.slice, changes, everything, 0, sys.maxsize
         return self._watch(*source, initial=initial, buffer=buffer)

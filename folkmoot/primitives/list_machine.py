@@ -7,7 +7,7 @@ Pure: no I/O, no clock, no randomness. `list.py` is the other half.
     queries    slice(start, stop) -> [values, length]     index(value) -> position or nil
     events     inserted [at, values]    set [at, value, old]    removed [at, old]    cleared nil
 
-All of it is one record of a compaction, so it is bounded in bytes.
+All of it is one record of a compaction, and one answer to a read, so it is bounded in bytes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ BYTES_MAX = 1 << 20
 LENGTH_MAX = 10_000
 COMPARED = 50
 """So many values are compared in the time that one thing takes otherwise."""
-PAGE_BYTES_MAX = 256 << 10
 Position = Annotated[int, Between(-INDEX_MAX, INDEX_MAX)]
 """From 0 on, or from the end: -1 is the last."""
 
@@ -51,8 +50,8 @@ class ListMachine(WatchedMachine):
         """Insert values before a position; None: at the end. Returns the length."""
         size_bytes = sum(map(len, values))
         self._check_room(len(values), size_bytes)
+        context.accept()  # also for none: it has no condition, so it refuses no transaction
         if values:
-            context.accept()
             length = len(self._values)
             where = length if at is None else min(max(0, at if at >= 0 else length + at), length)
             self._values[where:where] = values
@@ -91,22 +90,15 @@ class ListMachine(WatchedMachine):
     @frees
     def clear(self, context: Context) -> None:
         """Remove all values."""
+        context.accept()
         if self._values:
-            context.accept()
             self._values, self._size_bytes = [], 0
             self.tell(context, "cleared")
 
     @query
     def slice(self, context: QueryContext, start: int, stop: int) -> tuple[list[bytes], int]:
-        """Return (values from `start` to `stop`, as far as a page goes, the length)."""
-        found: list[bytes] = []
-        size_bytes = 0
-        for value in self._values[max(0, start) : max(0, stop)]:
-            size_bytes += len(value)
-            if found and size_bytes > PAGE_BYTES_MAX:
-                break
-            found.append(value)
-        return found, len(self._values)
+        """Return (values from `start` to `stop`, the length)."""
+        return self._values[max(0, start) : max(0, stop)], len(self._values)
 
     @query
     def index(self, context: QueryContext, value: bytes) -> int | None:

@@ -5,7 +5,7 @@ changes. The index of the entry is the change's REVISION; that of the entry that
 the key's VERSION. Reads are linearizable by default. A change that was answered is never lost.
 
 KEYS are str, in the order of their code points. VALUES go through a codec (`_values.py`) and are
-bytes to the servers: "equal" means equal bytes. Too large ones are refused before they are sent.
+bytes to the servers. Too large ones are refused before they are sent.
 
 TIMES TO LIVE count in log time, which stands still while there is no leader: a key never expires
 early, and may live longer than said. Expiry is an entry like any other, and watches tell it.
@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 import anyio
 
 from folkmoot.core.client.resource import Operation
-from folkmoot.core.errors import ConditionFailed, TooLarge, UsageError
+from folkmoot.core.errors import ConditionFailed, FolkmootError, TooLarge, UsageError, partly_done
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._modify_turns import back_off, turn
@@ -172,7 +172,7 @@ class Map(Proxy, Generic[V]):
         Raises ConditionFailed (not applied) where `if_version` is not the key's version, 0 being
         that of an absent one, and where another session owns the key that is to be `owned`.
         """
-        wanted = ANY if if_version is None else if_version
+        wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         data = self._values.encode(self._key(key), value)
         args = key, data, time_to_live(ttl), wanted
         if owned:
@@ -223,10 +223,21 @@ class Map(Proxy, Generic[V]):
         """Set a key that is there; return the revision, or None where it is absent.
 
         With `if_value`, only where it has that value: compare and set. Else it returns None too.
+        In a transaction the stored bytes are compared, which for a dict or a class may differ
+        though the values are equal: prefer `set(if_version=)` there.
         """
-        data = self._values.encode(self._key(key), value)
-        wanted = None if if_value is _UNSET else self._values.encode(key, if_value)
-        return await self._try(MapMachine.replace, key, data, time_to_live(ttl), wanted, **options)
+        data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl)
+        if if_value is _UNSET:
+            return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
+        wanted, left = self._values.encode(key, if_value), Budget(options.get("timeout"))
+        revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
+        while revision is None and self._values.has_other_forms(wanted):
+            stored, _ = await self._read(MapMachine.get, key, timeout=left.seconds())
+            if stored is None or self._values.essence(stored) != self._values.essence(wanted):
+                break
+            options["timeout"] = left.seconds()
+            revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored, **options)
+        return revision
 
     async def set_many(
         self,
@@ -237,8 +248,14 @@ class Map(Proxy, Generic[V]):
     ) -> int:
         """Set all of these keys in one entry, all or none; return the revision that they share.
 
-        Raises TooLarge where they do not fit into one frame.
+        Raises TooLarge where they do not fit into one frame, and BadCommand (not applied) where a
+        session owns one of them.
         """
+        return await self._set_many(values, time_to_live(ttl), **options)
+
+    async def _set_many(
+        self, values: Mapping[str, V], ttl_ms: int, **options: Unpack[WriteOptions]
+    ) -> int:
         data = {
             self._key(key): self._values.encode(key, value) for key, value in dict(values).items()
         }
@@ -249,7 +266,7 @@ class Map(Proxy, Generic[V]):
                 f"{self!r}: {len(data)} values of about {size_bytes} bytes do not fit into one "
                 f"frame of {bytes_max} bytes: set them in several parts"
             )
-        return await self._change(MapMachine.set_many, data, time_to_live(ttl), **options)
+        return await self._change(MapMachine.set_many, data, ttl_ms, **options)
 
     @overload
     async def pop(self, key: str, **options: Unpack[WriteOptions]) -> V | None: ...
@@ -273,19 +290,25 @@ class Map(Proxy, Generic[V]):
 
         Raises ConditionFailed (not applied) where `if_version` is not the key's version.
         """
-        wanted = ANY if if_version is None else if_version
+        wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         return await self._try(MapMachine.delete, self._key(key), wanted, **options)
 
     async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
         """Remove all keys with a prefix; return how many. Watches hear Deleted for each.
 
-        More than 1000 go in several entries, one after the other.
+        More than 1000 go in several entries, one after the other. An error behind the first says
+        how many are gone, and its `applied` is "maybe", whatever its class: call it again.
         """
         self._client.check_alone(f"delete_prefix() of {self!r}")
-        total, left, fence = 0, Budget(options.get("timeout")), options.get("fence")
+        total, left, prefix = 0, Budget(options.get("timeout")), self._key(prefix)
         while True:
-            rest = WriteOptions(fence=fence, timeout=left.seconds())
-            revision, count = await self._write(MapMachine.delete_prefix, self._key(prefix), **rest)
+            options["timeout"] = left.seconds()
+            try:
+                revision, count = await self._write(MapMachine.delete_prefix, prefix, **options)
+            except FolkmootError as error:
+                if total:
+                    raise partly_done(error, f"{total} keys were deleted") from error
+                raise
             self._revision = max(self._revision, revision)
             total += count
             if count < CLEAR_KEYS_MAX:
@@ -329,6 +352,9 @@ class Map(Proxy, Generic[V]):
         function is called again, with the new value, a little later. The time to live stays as it
         is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
         function raises, and UsageError where it returns None, as one that works in place does.
+
+        The whole value is written, as by `set`: stored fields that this program's class lacks are
+        lost.
         """
 
         async def compute(value: V | None) -> V | Deletion:

@@ -254,8 +254,8 @@ class MapMachine(SubscribedMachine):
                 f"{count} keys set at once are more than {EVENTS_MAX} events for those who watch "
                 "them: set fewer at once"
             )
+        context.accept()  # also for none: it has no condition, so it refuses no transaction
         if count:
-            context.accept()
             context.retain(2 * count if ttl > 0 else count)
             context.worked(2 * count if ttl > 0 else count)
         for ordinal, (key, value) in enumerate(values.items()):

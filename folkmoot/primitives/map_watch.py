@@ -37,7 +37,7 @@ class MapSource(Generic[V]):
             )
         self.filter = where.filter()
         self._resource = resource
-        self._where = where
+        self.where = where
         self._values = values
 
     def change(self, event: WatchEvent) -> MapChange[V]:
@@ -54,6 +54,8 @@ class MapSource(Generic[V]):
 
     async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
         """Read the range at one index >= `since`."""
-        found, revision = await read_range(self._resource, self._where, since, backlog)
-        values = {key: self._values.decode_among(key, value) for key, value in found.items()}
+        found, revision = await read_range(self._resource, self.where, since, backlog)
+        read = self._values.decode_among
+        # A range may leave out keys that a page has: see `registry.py`.
+        values = {key: read(key, value) for key, value in found.items() if key in self.where}
         return Resync(values, revision)

@@ -35,8 +35,11 @@ class MultiMap(Mapped[V], Generic[V]):
     """A map from str to any number of V.
 
     Making one does no I/O. The values of a key come in an order that is the same for all, and means
-    nothing. Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not
-    applied), and, when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
+    nothing. A value is found by a digest of its fields that are not at their default: a class may
+    gain fields, but after a default was changed or a field removed, older values are not found.
+
+    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
+    when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
     """
 
     async def put(
@@ -60,7 +63,10 @@ class MultiMap(Mapped[V], Generic[V]):
         return await self._map.delete(self._pair(key, value), **options) is not None
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
-        """Remove all values of a key; return how many."""
+        """Remove all values of a key; return how many.
+
+        More than 1000 go in several entries: see `Map.delete_prefix`.
+        """
         return await self._map.delete_prefix(_checked(key) + _BETWEEN, **options)
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -109,7 +115,8 @@ class MultiMap(Mapped[V], Generic[V]):
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
 
     def _pair(self, key: str, value: V) -> str:
-        data = self._map._values.encode(key, value)  # noqa: SLF001 - of the same kit
+        values = self._map._values  # noqa: SLF001 - of the same kit
+        data = values.essence(values.encode(key, value))
         digest = hashlib.blake2b(data, digest_size=16).hexdigest()
         return f"{_checked(key)}{_BETWEEN}{digest}"
 

@@ -20,8 +20,9 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._kept import Kept
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions
-from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
-from folkmoot.primitives.map_watch import MapChange
+from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchEvent
+from folkmoot.primitives.map_types import Range
+from folkmoot.primitives.map_watch import MapChange, MapSource
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -107,7 +108,7 @@ class Registry(Mapped[Instance]):
     async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
         """Return the names of all services that have an instance, in order."""
         names = await self._map.keys(**options)
-        return list(dict.fromkeys(name.rpartition("/")[0] for name in names))
+        return sorted({name.rpartition("/")[0] for name in names})
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return what an operator wants to know."""
@@ -121,8 +122,29 @@ class Registry(Mapped[Instance]):
         It yields Changed and Deleted, whose `key` is "SERVICE/NUMBER", and, where some were missed,
         Resync with all there are. With `initial`, a Resync comes first.
         """
-        prefix = _prefix(service) if service else None
-        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+        if not service:
+            return self._map.watch(initial=initial, buffer=buffer)
+        where = _Service(_prefix(service))
+        source = MapSource(self._resource, where, self._map._values)  # noqa: SLF001 - of the kit
+        return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer)
+
+
+class _Service(Range):
+    """The instances of one service: not those of "api/v2" for "api"."""
+
+    def __contains__(self, key: str) -> bool:
+        return key.rpartition("/")[0] + "/" == self.prefix
+
+
+class _ServiceWatch(Watch[MapChange[Instance]]):
+    """A watch of one service. The servers send all that has its prefix."""
+
+    source: MapSource[Instance]
+
+    def take(self, event: WatchEvent) -> None:
+        """Buffer an event, unless it is of another service."""
+        if event.kind == "cleared" or event.payload[0] in self.source.where:
+            super().take(event)
 
 
 def _prefix(service: str) -> str:

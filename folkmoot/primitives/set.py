@@ -14,6 +14,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.map_machine import KEEP
 from folkmoot.primitives.map_watch import MapChange
 
 if TYPE_CHECKING:
@@ -57,10 +58,15 @@ class Set(Mapped[bytes]):
         return found is not None
 
     async def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
-        """Add all of these in one entry, all or none."""
+        """Add all of these in one entry, all or none.
+
+        One that is there keeps its time to live; watches hear Changed for it, too. Raises
+        BadCommand (not applied) where a session owns one of them: use `add` for those.
+        """
         if isinstance(elements, str):
             raise UsageError(f"add_many({elements!r}): give a list of texts, or use add()")
-        await self._map.set_many(dict.fromkeys(elements, b""), **options)
+        values = dict.fromkeys(elements, b"")
+        await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
 
     async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
         """Remove an element; say whether it was there."""

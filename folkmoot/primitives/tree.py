@@ -8,19 +8,25 @@ The machine behind it is in `tree_machine.py`.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
-from folkmoot.core.errors import ConditionFailed, UsageError
-from folkmoot.core.types import integer
+from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
+from folkmoot.core.types import Consistency, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
-from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives._subscriptions import EVERYTHING
+from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.map_listing import EVENTS
 from folkmoot.primitives.map_machine import MINE, NOBODY
 from folkmoot.primitives.map_types import Entry
 from folkmoot.primitives.map_watch import MapChange
 from folkmoot.primitives.tree_machine import NO_PARENT_ENDING, TreeMachine
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
 
 V = TypeVar("V")
 
@@ -58,6 +64,9 @@ class Tree(Mapped[V], Generic[V]):
         With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
         applied) where its parent is absent, unless `parents` are to be made as well, with None as
         their value (`value` where the tree's type has no None); and where its parent is owned.
+
+        Each parent is an entry of its own. Those that were made stay if it then fails, and the
+        error's `applied` is "maybe", whatever its class.
         """
         data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
         owner = MINE if owned else NOBODY
@@ -74,6 +83,7 @@ class Tree(Mapped[V], Generic[V]):
         """Make each node from the top down, and start over if a client deletes one meanwhile."""
         self._client.check_alone(f"create(parents=True) of {self!r}")
         budget, names = Budget(options.get("timeout")), path.split("/")
+        made = ""
 
         async def grow(node: str, value: bytes, owned_by: int) -> int | None:
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
@@ -82,11 +92,16 @@ class Tree(Mapped[V], Generic[V]):
         while True:
             try:
                 for depth in range(2, len(names)):
-                    await grow("/".join(names[:depth]), self._nothing(data), NOBODY)
+                    parent = "/".join(names[:depth])
+                    if revision := await grow(parent, self._nothing(data), NOBODY):
+                        made, self._revision = parent, max(self._revision, revision)
                 return await grow(path, data, owner)
-            except ConditionFailed as error:
-                if not str(error).endswith(NO_PARENT_ENDING):
-                    raise
+            except FolkmootError as error:
+                if isinstance(error, ConditionFailed) and str(error).endswith(NO_PARENT_ENDING):
+                    continue
+                if made:
+                    raise partly_done(error, f"parents down to {made!r} were made") from error
+                raise
 
     def _nothing(self, data: bytes) -> bytes:
         """Return None as it is written; `data` where values of this type cannot be None."""
@@ -133,17 +148,18 @@ class Tree(Mapped[V], Generic[V]):
         return await self._map.contains(_checked(path), **options)
 
     async def children(self, path: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of a node's children, in order; those of the root for "".
+        """Return the names of a node's children at one revision, in order; the root's for "".
 
-        Where they are many pages, each is read at its own moment.
+        Raises Overloaded where they are many pages that change too fast.
         """
-        found: list[str] = []
-        where, after = _checked(path) if path else "", ""
-        while True:
-            (names, after), _ = await self._read(TreeMachine.children, where, after, **options)
-            found += names
-            if not after:
-                return found
+        where, left = _checked(path) if path else "", Budget(options.get("timeout"))
+        (names, after), _ = await self._read(TreeMachine.children, where, "", **options)
+        if not after:
+            return names
+        listing = _Children(self._resource, where)
+        with left.limit(f"{self!r} was not listed within the timeout", self._client):
+            async with Watch(self._resource, listing, initial=True) as reading:
+                return await anext(reading)
 
     async def items(self, path: str = "", **options: Unpack[ReadOptions]) -> list[tuple[str, V]]:
         """Return all nodes below a path, with their values, at one revision."""
@@ -164,6 +180,46 @@ class Tree(Mapped[V], Generic[V]):
         """
         below = (_checked(path) if path else "") + "/"
         return self._map.watch(prefix=below, initial=initial, buffer=buffer)
+
+
+class _Children:
+    """The children of a node, to be read once, page by page, as `map_listing.py` reads keys.
+
+    What happens meanwhile is applied to what was read. So each name is as of the last page: it was
+    there all the time, and in its page, or its last event has said so.
+    """
+
+    events: Mapping[str, bool] = EVENTS
+    filter = EVERYTHING
+
+    def __init__(self, resource: ResourceHandle, path: str) -> None:
+        self._resource = resource
+        self._path = path
+
+    def change(self, event: WatchEvent) -> list[str]:
+        """Never called: a listing is over once the state has been read."""
+        raise NotImplementedError(f"a listing was asked what {event} means")
+
+    async def present(self, since: int, backlog: WatchBacklog) -> list[str]:
+        """Read the names at one index >= `since`."""
+        found, after = set[str](), ""
+        while True:
+            (names, after), since = await self._resource.query(
+                TreeMachine.children,
+                *(self._path, after),
+                consistency=Consistency.SEQUENTIAL,
+                at_least=since,
+            )
+            for event in backlog.take_until(since):
+                if event.kind == "cleared":
+                    found.clear()
+                    continue
+                parent, _, name = event.payload[0].rpartition("/")
+                if parent == self._path:
+                    (found.add if event.kind == "set" else found.discard)(name)
+            found.update(names)
+            if not after:
+                return sorted(found)
 
 
 def _checked(path: str) -> str:

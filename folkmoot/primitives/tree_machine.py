@@ -23,6 +23,7 @@ from folkmoot.primitives.map_machine import (
     CLEAR_KEYS_MAX,
     EVENTS_MAX,
     NOBODY,
+    PAGE_BYTES_MAX,
     PAGE_KEYS_MAX,
     MapMachine,
     Owner,
@@ -96,14 +97,15 @@ class TreeMachine(MapMachine):
         """
         below, names = path + "/", dict[str, None]()
         start = below + after + "\0" if after else below
-        looked = 0
+        looked = size_bytes = 0
         while (key := next(self._keys.walk(start), None)) is not None and key.startswith(below):
             name, slash, _ = key[len(below) :].partition("/")
             looked += 1
-            if len(names) >= PAGE_KEYS_MAX or looked > LOOKED_MAX:
+            if len(names) >= PAGE_KEYS_MAX or looked > LOOKED_MAX or size_bytes > PAGE_BYTES_MAX:
                 return list(names), after
             if not slash and name > after:
                 names[name] = None
+                size_bytes += len(name)
             start = f"{below}{name}0" if slash else key + "\0"  # "0" comes behind "/"
             after = name
         return list(names), ""

@@ -73,7 +73,10 @@ class Value(Mapped[V], Generic[V]):
         return await self._map.create("", value, **options) is not None
 
     async def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if it is `if_value` now: compare and set. Say whether it was."""
+        """Set it if it is `if_value` now: compare and set. Say whether it was.
+
+        What is equal: see `Map.replace`.
+        """
         return await self._map.replace("", value, if_value=if_value, **options) is not None
 
     async def modify(

@@ -209,6 +209,8 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         """Set a key that is there; return the revision, or None where it is absent.
 
         With `if_value`, only where it has that value: compare and set. Else it returns None too.
+        In a transaction the stored bytes are compared, which for a dict or a class may differ
+        though the values are equal: prefer `set(if_version=)` there.
         """
         return self._run(
             lambda: self._async.replace(key, value, if_value=if_value, ttl=ttl, **options)
@@ -223,7 +225,8 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
     ) -> int:
         """Set all of these keys in one entry, all or none; return the revision that they share.
 
-        Raises TooLarge where they do not fit into one frame.
+        Raises TooLarge where they do not fit into one frame, and BadCommand (not applied) where a
+        session owns one of them.
         """
         return self._run(lambda: self._async.set_many(values, ttl=ttl, **options))
 
@@ -252,7 +255,8 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
     def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
         """Remove all keys with a prefix; return how many. Watches hear Deleted for each.
 
-        More than 1000 go in several entries, one after the other.
+        More than 1000 go in several entries, one after the other. An error behind the first says
+        how many are gone, and its `applied` is "maybe", whatever its class: call it again.
         """
         return self._run(lambda: self._async.delete_prefix(prefix, **options))
 
@@ -293,6 +297,9 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         function is called again, with the new value, a little later. The time to live stays as it
         is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
         function raises, and UsageError where it returns None, as one that works in place does.
+
+        The whole value is written, as by `set`: stored fields that this program's class lacks are
+        lost.
         """
         compute = call_here(function)
         modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
@@ -1313,7 +1320,10 @@ class List(Proxy[_list.List[V]], Generic[V]):
         return self._run(lambda: self._async.pop(at, **options))
 
     def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove the first value that is equal; say whether there was one."""
+        """Remove the first value that is equal (see `index`); say whether there was one.
+
+        In a transaction only one that is stored as the same bytes is found.
+        """
         return self._run(lambda: self._async.remove(value, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -1325,11 +1335,15 @@ class List(Proxy[_list.List[V]], Generic[V]):
         return self._run(lambda: self._async.get(at, **options))
 
     def all(self, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return all values. Those of a list longer than a page are read one page after another."""
+        """Return all values, at one revision."""
         return self._run(lambda: self._async.all(**options))
 
     def index(self, value: V, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the first position of a value, or None where it is not there."""
+        """Return the first position of a value, or None where it is not there.
+
+        A dict or a class may be stored in another form: with its keys in another order, or by
+        another version. Where the same form is not there, all values are read to look for those.
+        """
         return self._run(lambda: self._async.index(value, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> ListDescription:
@@ -1344,7 +1358,7 @@ class List(Proxy[_list.List[V]], Generic[V]):
         """Return a watch of the list, to be entered with `with`.
 
         It yields Inserted, Replaced, Removed and, after `clear` and where changes were missed,
-        Resync with the first page of values (256 KiB). With `initial`, a Resync comes first.
+        Resync with all values. With `initial`, a Resync comes first.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
@@ -1363,8 +1377,11 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
     """A map from str to any number of V.
 
     Making one does no I/O. The values of a key come in an order that is the same for all, and means
-    nothing. Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not
-    applied), and, when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
+    nothing. A value is found by a digest of its fields that are not at their default: a class may
+    gain fields, but after a default was changed or a field removed, older values are not found.
+
+    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
+    when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
     """
 
     def put(
@@ -1387,7 +1404,10 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
         return self._run(lambda: self._async.remove(key, value, **options))
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
-        """Remove all values of a key; return how many."""
+        """Remove all values of a key; return how many.
+
+        More than 1000 go in several entries: see `Map.delete_prefix`.
+        """
         return self._run(lambda: self._async.delete(key, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -1740,7 +1760,11 @@ class Set(Proxy[_set.Set]):
         return self._run(lambda: self._async.add(element, ttl=ttl, owned=owned, **options))
 
     def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
-        """Add all of these in one entry, all or none."""
+        """Add all of these in one entry, all or none.
+
+        One that is there keeps its time to live; watches hear Changed for it, too. Raises
+        BadCommand (not applied) where a session owns one of them: use `add` for those.
+        """
         self._run(lambda: self._async.add_many(elements, **options))
 
     def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
@@ -1875,6 +1899,9 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
         With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
         applied) where its parent is absent, unless `parents` are to be made as well, with None as
         their value (`value` where the tree's type has no None); and where its parent is owned.
+
+        Each parent is an entry of its own. Those that were made stay if it then fails, and the
+        error's `applied` is "maybe", whatever its class.
         """
         return self._run(
             lambda: self._async.create(path, value, owned=owned, parents=parents, **options)
@@ -1909,9 +1936,9 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
         return self._run(lambda: self._async.contains(path, **options))
 
     def children(self, path: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of a node's children, in order; those of the root for "".
+        """Return the names of a node's children at one revision, in order; the root's for "".
 
-        Where they are many pages, each is read at its own moment.
+        Raises Overloaded where they are many pages that change too fast.
         """
         return self._run(lambda: self._async.children(path, **options))
 
@@ -1992,7 +2019,10 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         return self._run(lambda: self._async.create(value, **options))
 
     def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if it is `if_value` now: compare and set. Say whether it was."""
+        """Set it if it is `if_value` now: compare and set. Say whether it was.
+
+        What is equal: see `Map.replace`.
+        """
         return self._run(lambda: self._async.replace(value, if_value=if_value, **options))
 
     def modify(

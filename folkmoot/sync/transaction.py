@@ -37,7 +37,8 @@ class Transaction:
 
         Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
         `value` once the transaction is done. It has to be a single command, and sees what those
-        before it do.
+        before it do. The arguments count as they are now: they are copied by `copy.deepcopy`. One
+        that cannot be copied must not be changed before the body has ended.
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
