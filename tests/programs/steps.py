@@ -261,6 +261,7 @@ async def id_generator(turn: Turn) -> None:
 
 async def write_map(turn: Turn) -> None:
     proxy, key, value = turn.proxy("map"), turn.random.choice("abc"), turn.world.number()
+    turn.excused.append(folkmoot.ConditionFailed)  # another session owns the key
     calls = [
         partial(proxy.set, key, value, ttl=turn.ttl()),
         partial(proxy.set, "c", value, owned=True),
