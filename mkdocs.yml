@@ -139,6 +139,7 @@ nav:
           - internals/wire.md
           - internals/performance.md
           - internals/simulation.md
+          - internals/programs.md
           - internals/faults.md
           - internals/fuzzing.md
           - internals/mutation-testing.md

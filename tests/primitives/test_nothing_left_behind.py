@@ -418,3 +418,103 @@ def test_a_get_does_not_return_an_item_that_was_lost_before_its_acknowledgement(
             await queue._got(task)
 
     run(program)
+
+
+def test_closing_ends_guarded_code_before_the_lock_passes_on() -> None:
+    """Reproduces two holders: the code was told only when the cluster had answered."""
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        grant = await a.lock("L").acquire()
+        asking = asyncio.create_task(a.lock("M").acquire())
+        await anyio.sleep(0.0001)  # less than any message travels
+        closing = asyncio.create_task(a.close())
+        await anyio.sleep(0.0001)
+        assert not grant.held
+        with pytest.raises((folkmoot.LockLost, folkmoot.SessionClosed), match="closed"):
+            await asking
+        await closing
+
+    run(program)
+
+
+def test_the_body_of_a_hand_over_goes_on_with_resources_that_are_empty() -> None:
+    """The offer lets the session leave them, and then they are removed."""
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        offers, taken, idle = a.value("offer"), a.latch("taken", count=1), a.map("idle")
+        await asyncio.gather(offers.delete(), idle.clear(), a.lock("L").acquire())
+
+        async def read() -> None:
+            with suppress(folkmoot.ClosedError):
+                while True:
+                    await idle.size()
+
+        async def succeed() -> None:
+            await anyio.sleep(1)
+            assert await b.take_over(await b.value("offer").get() or "") == ["L"]
+
+        async with anyio.create_task_group() as tasks:
+            for _ in range(8):
+                tasks.start_soon(read)
+                await anyio.sleep(0.001)
+            async with a.hand_over() as offer, offers.watch() as changes:
+                await offers.set(offer)
+                assert getattr(await anext(changes), "value", None) == offer
+                await taken.count_down()
+            await succeed()
+
+    run(program)
+
+
+def test_a_watch_that_is_deleted_while_it_reads_anew_gives_nothing_behind_the_hole() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        for step in range(40):
+            mine, theirs = a.map(f"m{step}"), b.map(f"m{step}")
+            async with mine.watch(buffer=1) as changes:
+                await theirs.set_many({"x": 1, "y": 1})
+                await anyio.sleep(0.1)
+                reading = asyncio.create_task(anext(changes))
+                await anyio.sleep(step * 0.0002)
+                await asyncio.gather(theirs.set("z", 1), b.delete(theirs.name), theirs.set("w", 1))
+                await asyncio.wait([reading])
+                if reading.exception() is not None:
+                    with pytest.raises(folkmoot.ResourceDeleted):
+                        await anext(changes)
+
+    run(program)
+
+
+def test_a_watch_that_is_closed_while_it_reads_anew_is_exhausted() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with a.map("m").watch(buffer=1) as changes:
+            await a.map("m").set_many({"x": 1, "y": 1})
+            asyncio.get_running_loop().call_soon(changes.close)
+            assert [one async for one in changes] == []
+
+    run(program)
+
+
+@pytest.mark.parametrize("how", ["refused", "timed out", "both timed out", "cancelled"])
+def test_an_update_that_was_not_applied_never_comes_true(how: str) -> None:
+    """Neither with the next update, nor when the next session registers again."""
+
+    async def serve(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster, cluster.registry("r").register("s", "here") as me:
+            simulation.partition("server", seconds=10)
+            await anyio.sleep(7)
+            updates = {
+                "refused": lambda: [me.set_metadata({"load": object()})],
+                "timed out": lambda: [me.set_healthy(False, timeout=0.2)],
+                "both timed out": lambda: [me.set_healthy(False, timeout=s) for s in (0.1, 0.2)],
+                "cancelled": lambda: [asyncio.wait_for(me.set_healthy(False), 0.2)],
+            }
+            assert all(await asyncio.gather(*updates[how](), return_exceptions=True))
+            await anyio.sleep(10)
+            assert await cluster.registry("r").instances("s") == [folkmoot.Instance("here")]
+            await me.set_metadata({"load": 1})
+            assert await cluster.registry("r").pick("s") == folkmoot.Instance("here", {"load": 1})
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(serve, simulation, name="server")
+
+    simulate(main, seed=1)

@@ -1,7 +1,7 @@
 """What one run does, and what may happen to it: drawn from the seed.
 
-Each run has few kinds of steps, so that its tasks meet, and few kinds of mishaps, so that the checks
-which one of them excuses are still made in the other runs.
+Each run has few kinds of steps, so that its tasks meet, and few kinds of mishaps, so that the
+checks which one of them excuses are still made in the other runs.
 """
 
 from __future__ import annotations

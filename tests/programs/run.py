@@ -173,7 +173,8 @@ class Run:
             await asyncio.wait(left, timeout=1)
         for task in [one for one in tasks if one.done()]:
             del tasks[task]
-            task.result()
+            if error := task.exception():
+                self.world.demand(False, f"a mishap has raised {error!r} at {_raised_at(error)}")
 
     # steps
 
@@ -210,7 +211,8 @@ class Run:
             self._judge(name, turn, error)
 
     def _judge(self, name: str, turn: Turn, error: BaseException) -> None:
-        plan, user, excused = self.plan, turn.user, [Failed, *turn.excused]
+        plan, user = self.plan, turn.user
+        excused: list[type[Exception]] = [Failed, *turn.excused]
         if plan.outbox_max < ROOMY:
             excused.append(folkmoot.Overloaded)
         if plan.has("delete"):

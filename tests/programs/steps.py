@@ -319,7 +319,7 @@ async def read_until(
     is_level: Callable[[], Awaitable[bool]],
     problem: str,
 ) -> None:
-    """Read, impatiently and with pauses, until the round is at rest and the reader has caught up."""
+    """Read, impatiently and with pauses, until the round is at rest; then catch up."""
     patience_s = turn.moment()
     while not turn.world.resting.is_set():
         with anyio.move_on_after(patience_s) as scope:

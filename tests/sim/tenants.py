@@ -37,6 +37,8 @@ class Operator(Application):
         self._change("set_rules", OPERATOR, "", ["admin"], True)
         self._change("set_rules", ALL_TENANTS, "shop", ["write", "lock"], True)
         self._change("enforce_rules", True)
+        if self.rng.random() < 0.5:  # a tenant that starts again meets it, and few do
+            self._change("set_quota", TENANTS[0], {"sessions": 2})
         options = self.client.world.options
         self.repeat(options.policy_rate / options.clients, self._change_something)
 

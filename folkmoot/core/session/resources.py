@@ -30,7 +30,7 @@ def check_name(name: object, bytes_max: int) -> None:
 class Target:
     """A resource as operations name it.
 
-    - Operations name the `id` while it is `known`; it is forgotten with the session that learned it.
+    - Operations name the `id` while it is `known`. It is forgotten with its session.
     - `deleted` is for ever: the resource of that id is gone, and its name may mean another one.
     """
 

@@ -1,0 +1,82 @@
+"""Random programs find nothing, repeat themselves, and notice bugs that are planted."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+import pytest
+
+from folkmoot.core.client.client import Client
+from folkmoot.core.session.resources import Targets
+from folkmoot.primitives._acquire import OpenClaim
+from folkmoot.primitives._guarded_grant import Holding
+from folkmoot.primitives._kept import _Rejoin
+from folkmoot.primitives._subscription import Subscription
+from folkmoot.primitives._watch import Watch
+from folkmoot.primitives.queue import Task
+from tests.programs.__main__ import main
+from tests.programs.plan import ROOMY, Plan
+from tests.programs.run import Wrong, run
+from tests.programs.steps import USES
+
+BUSY = Plan(
+    steps=(),
+    mishaps=(),
+    processes=2,
+    tasks=3,
+    rounds=2,
+    mishap_part=0.3,
+    keeps_proxies=True,
+    outbox_max=ROOMY,
+)
+
+
+@pytest.mark.parametrize("step", USES)
+def test_each_step_holds_under_the_mishaps_of_some_seed(step: str) -> None:
+    seed = list(USES).index(step)
+    world = run(seed, attrs.evolve(Plan.draw(seed, USES), steps=(step,)))
+    assert world.counts["steps"] >= 16
+
+
+def test_a_seed_repeats_its_story() -> None:
+    plan = attrs.evolve(BUSY, steps=("queue", "lock"), mishaps=("cancel", "pause", "delete"))
+    assert run(1, plan).simulation.story == run(1, plan).simulation.story
+
+
+def test_the_command_line_prints_a_table(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["--seeds", "2", "--first", "7"]) == 0
+    assert "| seeds | 2, from 7 (next: `FIRST=9`) |" in capsys.readouterr().out
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "planted", "step", "mishap", "noticed"),
+    [
+        (OpenClaim, "give_up", lambda self: self.holding.forget(), "lock", "cancel", "hang|left"),
+        (Holding, "on_lost", _nothing, "lock", "close", "too many hold"),
+        (Client, "remove_guard", _nothing, "semaphore", "cancel scope", "left over"),
+        (Targets, "leave_all_but", _nothing, "barrier", "hand over", "ResourceDeleted"),
+        (Watch, "cut", lambda self: self._buffer.clear(), "write_map", "slow", "not fit|behind"),
+        (Subscription, "_cut", _nothing, "publish", "partition", "subscriber"),
+        (_Rejoin, "on_state", _nothing, "register", "pause", "not listed"),
+        (Task, "put_back", Task.release, "queue", "cancel", "jobs were lost"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_a_planted_bug_is_noticed(
+    monkeypatch: pytest.MonkeyPatch,
+    owner: type,
+    name: str,
+    planted: Any,
+    step: str,
+    mishap: str,
+    noticed: str,
+) -> None:
+    monkeypatch.setattr(owner, name, planted)
+    plan = attrs.evolve(BUSY, steps=(step,), mishaps=(mishap,))
+    with pytest.raises(Wrong, match=noticed):
+        [run(seed, plan) for seed in range(20)]
