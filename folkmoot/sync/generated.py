@@ -2447,7 +2447,7 @@ class Cluster(ClusterBase):
         the function may run many times, one after the other; docs/recipes.md has jobs that are done
         once.
         """
-        return exclusive(self.lock(name).acquire, timeout, skip=skip)
+        return exclusive(self.lock(name), timeout, skip=skip)
 
     def resource(
         self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None

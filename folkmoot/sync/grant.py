@@ -9,6 +9,7 @@ A thread cannot be cancelled, so the code that a grant guards goes on when it is
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import threading
 import warnings
@@ -20,14 +21,19 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
 
+import anyio
+
 from folkmoot.core.errors import FolkmootError, LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import ClusterBase, Proxy, open_sessions
+from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
     Call,
     Caller,
+    before_the_end,
+    is_left_behind,
     present_call,
     run_later,
     this_caller,
@@ -50,7 +56,7 @@ class Grant:
     def __init__(self, cluster: ClusterBase, counterpart: _guarded_grant.Grant) -> None:
         self._cluster = cluster
         self._async = counterpart
-        self._body = _Body(counterpart)
+        self._body = _Body(counterpart, present_call().caller)
         self._process = this_process()
         self._entered: _Entered | None = None
         self._forgotten: finalize[..., Any] | None = None
@@ -107,16 +113,20 @@ class Grant:
         """
         if self._process is not this_process():
             self.check()
-        self._cluster.clean_up(self._async.release)
+        self._cluster.clean_up(partial(self._release, this_caller()))
 
     def __enter__(self) -> Self:
+        undo = unless_left(self)
         self.check()
         self._entered = self._body.enter()
+        undo.append(self._drop)
+        self._async._holding.begin_body(this_caller())  # noqa: SLF001 - its other half
         if not self.held:  # revoked just before it had a body, it may have passed on already
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
         return self
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -124,17 +134,33 @@ class Grant:
         trace: TracebackType | None,
     ) -> None:
         try:
-            if self._entered is not None:
-                self._body.leave(self._entered)
+            self._body.leave(self._entered)
             if self._process is this_process():
-                self._cluster.clean_up(lambda: self._async.body_ended(error))
+                self._cluster.clean_up(partial(self._body_ended, this_caller(), error))
             elif error is None:
                 self.check()  # a fork has run its parent's body
             if self._forgotten is not None:
                 self._forgotten.detach()
         except BaseException:  # Ctrl-C, perhaps: nobody leaves it again
-            _give_back(self)
+            self._drop()
             raise
+
+    async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
+        self._async._holding.end_body()  # noqa: SLF001 - its other half
+        await self._before_release(caller)
+        await self._async.body_ended(error)
+
+    async def _release(self, caller: Caller) -> None:
+        await self._before_release(caller)
+        await self._async.release()
+
+    async def _before_release(self, caller: Caller) -> None:
+        """This thread is about to say that its work has ended."""
+
+    def _drop(self) -> None:
+        """Give back what nobody will, without waiting. Nothing happens where it is released."""
+        self._body.leave(self._entered)
+        _drop(self._async, self._process)
 
     def __reduce__(self) -> NoReturn:
         raise _guarded_grant.cannot_be_sent(self)
@@ -164,8 +190,10 @@ class _Entered:
 class _Body:
     """What a grant tells the thread whose code it guards. From the grant's beginning to its end."""
 
-    def __init__(self, grant: _guarded_grant.Grant) -> None:
+    def __init__(self, grant: _guarded_grant.Grant, owner: Caller) -> None:
         self.lost = threading.Event()
+        self.owner = owner
+        """Who has obtained the grant."""
         self._grant = grant
         self._lock = threading.Lock()
         self._callbacks: list[Callable[[], object]] = []
@@ -180,17 +208,16 @@ class _Body:
             raise UsageError(f"{self._grant!r} guards a body already")
         self._caller = caller = this_caller()
         self._around = caller.call
-        self._grant._holding.begin_body(caller)  # noqa: SLF001 - its other half
         entered = _Entered(self._grant, self.lost)
         caller.guards = [*_living(caller.guards), ref(entered)]
         return entered
 
-    def leave(self, entered: _Entered) -> None:
+    def leave(self, entered: _Entered | None) -> None:
         """It has ended, perhaps in another thread."""
-        caller, self._caller = self._caller, None
-        self._grant._holding.end_body()  # noqa: SLF001 - its other half
+        caller = self._caller
         if caller is not None:
             caller.guards = [one for one in _living(caller.guards) if one() is not entered]
+        self._caller = None  # last: interrupted before, it can be called again
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this when it is lost."""
@@ -251,7 +278,8 @@ class Task(Grant, Generic[V]):
     """An item that this thread works on: `value`, `attempt`, `token`, `check()`, `lost`.
 
     `with task` acknowledges it when the body ends, and lets it `fail` when that raises. A body that
-    Ctrl-C interrupts gives it back as if it had never been taken.
+    Ctrl-C interrupts gives it back as if it had never been taken; so does one that the end of the
+    program has asked to leave.
     """
 
     _async: queue.Task[V]
@@ -289,6 +317,11 @@ class Task(Grant, Generic[V]):
         """Give the item back as if it had never been taken: it comes again at once."""
         self._cluster.clean_up(self._async.put_back)
 
+    async def _before_release(self, caller: Caller) -> None:
+        # Asked to leave, it may have stopped halfway: nobody can tell that from a job that is done.
+        if self._body.lost.is_set() and self._async.held and is_left_behind(caller):
+            await _stay_behind([self._async])
+
 
 class Firing(Grant):
     """One occurrence, for which this thread works: `due`, `token`, `check()`, `lost`."""
@@ -323,6 +356,7 @@ class Locks:
         """Wait for all of them, at most for the timeout; return the grants by name."""
         if self._grants:
             raise UsageError("these locks were entered before: ask the cluster for them again")
+        unless_left(self).append(self._drop)
         try:
             self._grants = self.obtain()
             with ExitStack() as stack:
@@ -331,11 +365,15 @@ class Locks:
                     stack.enter_context(grant)
                 self._stack = stack.pop_all()
         except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
-            for grant in self._grants.values():
-                _give_back(grant)
+            self._drop()
             raise
         return self._grants
 
+    def _drop(self) -> None:
+        for grant in self._grants.values():
+            _give_back(grant)
+
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -376,14 +414,17 @@ class Guarded(Generic[G]):
         return self._grant
 
     def __enter__(self) -> G:
+        undo, grant = unless_left(self), None
         try:
             grant = self.obtain()
+            undo.append(lambda: _give_back(grant))
             _release_when_forgotten(grant)
             return grant.__enter__()
         except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
-            _give_back(self._grant)
+            _give_back(grant)
             raise
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -425,20 +466,18 @@ def obtain_all(
     obtained = locks.Grants[G]()
 
     async def wait() -> None:
-        for name, counterpart in (await ask()).items():
+        found, caller = await ask(), present_call().caller
+        if found and is_left_behind(caller) and not caller.living_guards():
+            await _stay_behind(found.values())
+        for name, counterpart in found.items():
             obtained[name] = grant = kind(cluster, counterpart)
             counterpart.guard(grant._body)  # noqa: SLF001 - of this module
 
     async def give_back(_: None) -> None:
         for grant in obtained.values():
-            await grant._async.put_back()  # noqa: SLF001
-
-    try:
-        cluster.run(wait, give_back)
-    except BaseException:
-        for grant in obtained.values():
             _give_back(grant)
-        raise
+
+    cluster.run(wait, give_back)
     return obtained
 
 
@@ -479,18 +518,60 @@ def _as_a_thread_holds_it(cluster: ClusterBase, counterpart: Any) -> Grant:
 
 
 def _give_back(grant: Grant | None) -> None:
-    """Release what nobody will get, without waiting. Nothing happens where it is released."""
     if grant is not None:
-        run_later(grant._async.put_back)  # noqa: SLF001
+        grant._drop()  # noqa: SLF001 - of this module
+
+
+def _drop(counterpart: _guarded_grant.Grant, process: object) -> None:
+    """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
+
+    async def drop() -> None:
+        counterpart._holding.end_body()  # noqa: SLF001 - its other half
+        await counterpart.body_ended(asyncio.CancelledError())
+
+    if process is this_process():  # a fork holds nothing of its parent's
+        run_later(drop)
 
 
 def _release_when_forgotten(grant: Grant) -> None:
-    """Give back what was obtained for a `with` that is never left: Ctrl-C came before its body, or
-    an ExitStack was forgotten.
-    """
-    forgotten = finalize(grant, run_later, grant._async.put_back)  # noqa: SLF001 - of this module
+    """Give back what was obtained for a `with` that is never left: an ExitStack was forgotten."""
+    forgotten = finalize(grant, _drop, grant._async, this_process())  # noqa: SLF001 - of this module
     forgotten.atexit = False
     grant._forgotten = forgotten  # noqa: SLF001
+
+
+async def _stay_behind(counterparts: Iterable[_guarded_grant.Grant]) -> None:
+    """Give these back unused, and let the daemon thread wait until the process is gone."""
+    for counterpart in counterparts:
+        with suppress(NotHeld):
+            await counterpart.put_back()
+    await anyio.sleep_forever()
+
+
+class _Sessions:
+    """Those of this process, as its end sees them."""
+
+    def ask_holders(self, me: Caller) -> bool:
+        """Ask the other threads to give back what they hold; tell whether there are any."""
+        found = False
+        for session in open_sessions():
+            for holding in session.cluster.client.guards if session.is_started else ():
+                if not isinstance(holding, _guarded_grant.Holding):
+                    continue
+                body = holding.body if isinstance(holding.body, _Body) else None
+                who = holding.task or (body and body.owner)
+                if isinstance(who, Caller) and who is not me and who.thread.is_alive():
+                    found = True
+                    if body is not None:
+                        body.lost.set()
+        return found
+
+    async def close(self) -> None:
+        """Close all."""
+        await asyncio.gather(*(one.close() for one in open_sessions()), return_exceptions=True)
+
+
+before_the_end(_Sessions())
 
 
 def counterpart_of(grant: Any) -> Any:
@@ -514,7 +595,9 @@ def call_under(
     """Return what calls `function(grant)` in the thread that waits for this: its guarded body."""
 
     async def lead(counterpart: Any) -> R:
-        term = kind(cluster, counterpart)
+        term, call, holding = kind(cluster, counterpart), present_call(), counterpart._holding  # noqa: SLF001
+        if is_left_behind(call.caller):
+            await _stay_behind([counterpart])
 
         def body() -> R:
             entered = term._body.enter()  # noqa: SLF001
@@ -531,7 +614,13 @@ def call_under(
                 )
             return answer
 
-        result: R = await present_call().call_back(body, term._body.cancel)  # noqa: SLF001
+        holding.end_body()  # not this task runs it, but the thread
+        holding.begin_body(call.caller)
+        try:
+            result: R = await call.call_back(body, term._body.cancel)  # noqa: SLF001
+        finally:
+            holding.end_body()
+            await term._before_release(call.caller)  # noqa: SLF001
         return result
 
     return lead
@@ -546,29 +635,30 @@ class Entered(Proxy[E]):
         """Those that were entered by `with`, each with the thread that did so."""
 
     def __enter__(self) -> Grant:
-        grant = None
+        undo, caller = unless_left(self), this_caller()
+        grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain())
+        entered = caller, grant
         try:
-            grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain())
-            self._held.append((this_caller(), grant))
+            undo.append(lambda: self._drop(entered))
+            self._held.append(entered)
             return grant.__enter__()
         except BaseException:
-            _give_back(grant)
+            self._drop(entered)
             raise
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        grant = None
-        try:
-            grant = self._take()
-            grant.__exit__(kind, error, trace)
-        except KeyboardInterrupt:
-            if grant is None:  # it came too early: this thread has no other `with` of this lock
-                _give_back(self._take())
-            raise
+        self._take().__exit__(kind, error, trace)
+
+    def _drop(self, entered: tuple[Caller, Grant]) -> None:
+        with suppress(ValueError):
+            self._held.remove(entered)
+        _give_back(entered[1])
 
     def _take(self) -> Grant:
         """Return what the `with` that is being left has obtained, and forget it."""
@@ -584,9 +674,12 @@ class Entered(Proxy[E]):
 
 
 def exclusive(
-    acquire: Callable[..., Grant], timeout: Duration | None, *, skip: bool
+    lock: Entered[Any], timeout: Duration | None, *, skip: bool
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
     """Return what lets a function run under a lock (see `Cluster.exclusive`)."""
+
+    def ask() -> Any:
+        return lock._async.acquire(timeout=0 if skip else timeout)  # noqa: SLF001 - of this module
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
         if iscoroutinefunction(function):
@@ -595,13 +688,18 @@ def exclusive(
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> Any:
             try:
-                grant = acquire(timeout=0 if skip else timeout)
+                # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
+                grant = obtain(lock._cluster, Grant, ask)  # noqa: SLF001 - of this module
             except LockTimeout:
                 if skip:
                     return None
                 raise
-            with grant:
-                return function(*args, **options)
+            try:
+                with grant:
+                    return function(*args, **options)
+            except BaseException:  # Ctrl-C, perhaps, as it was entered
+                _give_back(grant)
+                raise
 
         return call
 

@@ -11,8 +11,9 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _kept, group, registry
 from folkmoot.primitives._options import WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync
-from folkmoot.sync.proxy import ClusterBase
+from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
+from folkmoot.sync.statement import watched
 
 K = TypeVar("K", bound=_kept.Kept[Any])
 V = TypeVar("V")
@@ -32,10 +33,10 @@ class Kept(Generic[K]):
         return self._async.name
 
     def __enter__(self) -> Self:
-        kept = self._async
-        self._cluster.run(kept.__aenter__, lambda _: kept.__aexit__(None, None, None))
+        enter(self._cluster, self, self._async)
         return self
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,

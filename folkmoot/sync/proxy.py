@@ -20,6 +20,7 @@ from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.usage_hints import instead
 from folkmoot.sync import thread
+from folkmoot.sync.statement import unless_left, watched
 
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster as AsyncCluster
@@ -71,12 +72,9 @@ _OPEN: set[Session] = set()
 """Those that run; they are closed when the program ends."""
 
 
-async def _close_all() -> None:
-    mine = [session for session in _OPEN if session.process is thread.this_process()]
-    await asyncio.gather(*(session.close() for session in mine), return_exceptions=True)
-
-
-thread.before_the_end(_close_all)
+def open_sessions() -> list[Session]:
+    """Return those of this process that run. In the event loop."""
+    return [session for session in _OPEN if session.process is thread.this_process()]
 
 
 def _let_go(session: Session) -> None:
@@ -223,6 +221,19 @@ class ClusterBase:
         return type(self), (self._session.cluster,)
 
 
+def enter(cluster: ClusterBase, entered: object, counterpart: Any) -> None:
+    """Enter the counterpart for `with entered`, whose `__exit__` is `watched`. It is left wherever
+    Ctrl-C strikes.
+    """
+
+    async def leave(_: object = None) -> None:
+        await counterpart.__aexit__(None, None, None)
+
+    undo = unless_left(entered)
+    cluster.run(counterpart.__aenter__, leave)
+    undo.append(lambda: thread.run_later(leave))
+
+
 class Proxy(Generic[A]):
     """One resource, as its type is used. Any number of threads may share it."""
 
@@ -275,10 +286,10 @@ class Reader(Generic[A, T]):
 
     def __enter__(self) -> Self:
         self._is_entered = True
-        reader: Any = self._async
-        self._run(reader.__aenter__, lambda _: reader.__aexit__(None, None, None))
+        enter(self._cluster, self, self._async)
         return self
 
+    @watched
     def __exit__(
         self,
         kind: type[BaseException] | None,

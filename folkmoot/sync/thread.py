@@ -9,7 +9,7 @@ it anyway.
               waits in a lock <------release--------- its result, or what it raised
 
 A CALLER is a thread, with the calls that it waits for and the grants that guard the code it runs.
-When one of these grants is lost, the call that it waits for is cancelled and raises LockLost (or
+When one of these grants is lost, the calls that it waits for are cancelled and raise LockLost (or
 LeadershipLost), and so does each later call, until the guarded body is left: what cancellation is
 for a task. Code that calls nothing here is not stopped; it has `held.lost` and `held.check()`.
 
@@ -27,10 +27,9 @@ import contextvars
 import os
 import sys
 import threading
-import time
 from asyncio import _get_running_loop  # what `asyncio` offers to event loops
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
@@ -38,6 +37,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, ref
 
 import anyio
+import anyio.lowlevel
 
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
@@ -69,15 +69,21 @@ class Guarding(Protocol):
 class Caller:
     """A thread, as it uses this package. Only the thread itself changes it."""
 
-    __slots__ = ("__weakref__", "call", "guards")
+    __slots__ = ("__weakref__", "call", "guards", "thread")
 
     def __init__(self) -> None:
+        self.thread = threading.current_thread()
         self.call: Call[Any] | None = None
         """What it waits for: the innermost, which knows the one around it."""
         self.guards: list[ref[Guarding]] = []
         """What guards the code that it runs: the innermost last. Held by the `with` itself, so that
         one which is never left, as nobody has it any more, guards nothing.
         """
+
+    @property
+    def is_daemon(self) -> bool:
+        """Whether the program ends around it: not around the daemon that a fork was made of."""
+        return self.thread.daemon and self.thread is not threading.main_thread()
 
     def why_interrupted(self) -> FolkmootError | None:
         """What its calls raise, as a grant that guards its code is lost. None: none is."""
@@ -89,12 +95,13 @@ class Caller:
         return [guard for found in self.guards if (guard := found()) is not None]
 
     def interrupt(self, error: FolkmootError, around: Call[Any] | None) -> None:
-        """Cancel what it waits for, unless that is still the call `around` the body that is told.
-        From the event loop's thread.
+        """Cancel all that it waits for within the body that is told, which began in the call
+        `around`: `queue.run`, say, and the call that its job makes. From the event loop's thread.
         """
         call = self.call
-        if call is not None and call is not around:
+        while call is not None and call is not around:
             call.interrupt(error)
+            call = call.outer
 
 
 _CALLERS: WeakSet[Caller] = WeakSet()
@@ -121,6 +128,8 @@ class Call(Generic[R]):
     - `_gate` is released by the loop: when the call has ended, or has something for the thread to
       do, which is in `_request` then.
     - `error` is what the function has raised.
+    - It is cancelled by `_scope`, never by `Task.cancel`: that skips a task which has not begun,
+      and breaks through shields.
     """
 
     __slots__ = (
@@ -131,8 +140,11 @@ class Call(Generic[R]):
         "_function",
         "_gate",
         "_interruption",
+        "_is_abandoned",
         "_is_interruptible",
+        "_is_over",
         "_request",
+        "_scope",
         "_task",
         "_thread",
         "_undo",
@@ -162,6 +174,10 @@ class Call(Generic[R]):
         self._gate = threading.Lock()
         self._gate.acquire()
         self._task: asyncio.Task[None] | None = None
+        self._scope: anyio.CancelScope | None = None
+        """Around the function, while that runs."""
+        self._is_abandoned = False
+        self._is_over = False
         self._request: Callable[[], None] | None = None
         self._called_back: asyncio.Event | None = None
         """Set once the thread has done what is in `_request`, or never will."""
@@ -192,26 +208,37 @@ class Call(Generic[R]):
 
     # In the event loop
 
+    @property
+    def caller(self) -> Caller:
+        """The thread that waits for it."""
+        return self._caller
+
     def start(self) -> None:
         """Begin, in a task of its own."""
-        if self._interruption is not None:
-            self.error = self._interruption
-            self._open()
-        else:
-            self._task = self._thread.loop.create_task(self._run(), context=self._context)
+        self._task = self._thread.loop.create_task(self._run(), context=self._context)
 
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
         _PRESENT.set(ref(self))
+        self.error = self._interruption
         try:
-            self._value = await self._function()
+            if self.error is None:
+                with anyio.CancelScope() as self._scope:
+                    if self._is_abandoned:  # it begins all the same: a release has to be sent
+                        self._scope.cancel()
+                    self._value = await self._function()
+                if self._scope.cancelled_caught:
+                    self.error = self._interruption or ClosedError("nobody waits for this call")
         except asyncio.CancelledError:
-            self.error = self._interruption or ClosedError(
-                "the event loop of folkmoot.sync has ended with the program"
-            )
+            self.error = ClosedError("the event loop of folkmoot.sync has ended with the program")
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
-        if self.error is None or not self._thread.is_left_by(self._caller):
+        # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
+        self._task, self._scope, self._is_over = None, None, True
+        if self._is_abandoned:
+            self._give_back()
+        # A daemon thread would only print that all is closed.
+        if self.error is None or not (self._thread.is_closing and self._caller.is_daemon):
             self._open()
 
     def _open(self) -> None:
@@ -223,23 +250,31 @@ class Call(Generic[R]):
         """End it with this error, unless it is to clean up."""
         if self._is_interruptible and self._interruption is None:
             self._interruption = error.with_traceback(None)
-            if self._task is not None:
-                self._task.cancel()
+            if self._scope is not None:
+                self._scope.cancel()
 
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
+        self._is_abandoned = True
         if self._called_back is not None:
             self._called_back.set()
-        if self._task is not None and not self._task.done():
-            self._task.cancel()
-        elif self._task is not None and self._undo is not None and self.error is None:
+        if self._scope is not None:
+            self._scope.cancel()
+        elif self._is_over:
+            self._give_back()
+
+    def _give_back(self) -> None:
+        if self._undo is not None and self.error is None:
             _keep(self._thread.loop.create_task(_quietly(self._undo, self._value)))
 
     async def call_back(self, function: Callable[[], Any], cancelled: Callable[[], None]) -> Any:
         """Run a function in the thread that waits for this call, and return what it returns.
 
         Cancelled, it calls `cancelled`, and still waits for the function, which cannot be stopped.
+        What that returns or raises counts for nothing then, nor once a grant around the call is
+        lost: it may have ended for that reason. Only Ctrl-C and an exit go on.
         """
+        await self._end_if_interrupted()
         ended = self._called_back = asyncio.Event()
         outcome: list[Any] = [None, None]
         process = _PROCESS
@@ -257,15 +292,26 @@ class Call(Generic[R]):
         self._request = run_there
         self._open()
         try:
-            await ended.wait()
-        except asyncio.CancelledError:
-            cancelled()
-            with anyio.CancelScope(shield=True):
+            try:
                 await ended.wait()
-            raise
+            except asyncio.CancelledError:
+                cancelled()
+                with anyio.CancelScope(shield=True):
+                    await ended.wait()
+                raise
+            await self._end_if_interrupted()
+        except asyncio.CancelledError:
+            if outcome[1] is None or isinstance(outcome[1], Exception):
+                raise
         if outcome[1] is not None:
             raise outcome[1]
         return outcome[0]
+
+    async def _end_if_interrupted(self) -> None:
+        lost = self._caller.why_interrupted()  # by the clock, before the event loop has noticed
+        if lost is not None:
+            self.interrupt(lost)
+        await anyio.lowlevel.checkpoint_if_cancelled()
 
 
 _PRESENT: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
@@ -313,8 +359,10 @@ class LoopThread:
 
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop
-        self.ended_by: Caller | None = None
-        """The thread that ends the program, once it does: only daemons are left beside it."""
+        self.is_ending = False
+        """Whether the program ends: only daemons are left beside the thread that ends it."""
+        self.is_closing = False
+        """Whether its sessions are being closed, then."""
         self._posted: deque[Callable[[], object]] = deque()
         self._wake: Callable[[], object]
         self._is_ready = threading.Event()
@@ -340,10 +388,6 @@ class LoopThread:
             raise ClosedError("the event loop of folkmoot.sync has ended with the program")
         self._posted.append(function)
         self._wake()
-
-    def is_left_by(self, caller: Caller) -> bool:
-        """Whether the program ends around this thread: it would only print what it is told."""
-        return self.ended_by is not None and self.ended_by is not caller
 
     def pause(self) -> None:
         """Have it stand still, between two of its steps, until `resume`; for STILL_S at most."""
@@ -411,7 +455,6 @@ class Process:
         self.number = os.getpid()
         self.thread: LoopThread | None = None
         self.lock = threading.RLock()
-        self.at_exit: Callable[[], Coroutine[Any, Any, None]] | None = None
 
     def start(self) -> LoopThread:
         """Return the thread; start it if this is the first call."""
@@ -491,9 +534,27 @@ def run_later(function: Callable[[], Awaitable[object]]) -> None:
             thread.post(lambda: _keep(thread.loop.create_task(_quietly(call, None))))
 
 
-def before_the_end(function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Await `function()` in the event loop when the program ends, for a bounded time."""
-    _PROCESS.at_exit = function
+def is_left_behind(caller: Caller) -> bool:
+    """Whether the program ends around this thread."""
+    return _PROCESS.thread is not None and _PROCESS.thread.is_ending and caller.is_daemon
+
+
+class AtTheEnd(Protocol):
+    """What is done about the sessions when the program ends. In the event loop."""
+
+    def ask_holders(self, me: Caller) -> bool:
+        """Ask the other threads to give back what they hold; tell whether there are any."""
+
+    async def close(self) -> None:
+        """Close all."""
+
+
+_AT_THE_END: list[AtTheEnd] = []
+
+
+def before_the_end(sessions: AtTheEnd) -> None:
+    """Have these closed when the program ends, in a bounded time."""
+    _AT_THE_END.append(sessions)
 
 
 def _end_with_multiprocessing() -> None:
@@ -502,40 +563,60 @@ def _end_with_multiprocessing() -> None:
         if f"{package}.util" in sys.modules:
             util: Any = import_module(f"{package}.util")  # another thread may still be loading it
             if hasattr(util, "Finalize"):
-                util.Finalize(None, _end, exitpriority=0)
+                util.Finalize(None, _end_after_threads, exitpriority=0)
+
+
+def _end_after_threads() -> None:
+    """Unlike `atexit`, multiprocessing calls this BEFORE it waits for the threads that are no
+    daemons. Some end only once it does (those of an executor), so another thread waits for them.
+    """
+
+    def others() -> list[threading.Thread]:
+        me = threading.current_thread()
+        return [t for t in threading.enumerate() if t is not me and not t.daemon and t.is_alive()]
+
+    def wait_and_end() -> None:
+        while found := others():
+            found[0].join()
+        _end()
+
+    if others():
+        threading.Thread(target=wait_and_end, name="folkmoot.sync ends", daemon=False).start()
+    else:
+        _end()
 
 
 def _end() -> None:
-    thread, at_exit = _PROCESS.thread, _PROCESS.at_exit
-    if thread is None or thread.ended_by is not None:
+    thread, me = _PROCESS.thread, _LOCAL.caller
+    if thread is None or thread.is_closing:
         return
-    if _is_guarded_elsewhere():
+
+    async def finish() -> None:
+        thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.
-        return
-    thread.ended_by = _LOCAL.caller
-    if at_exit is not None:
-
-        async def finish() -> None:
+        with anyio.move_on_after(LEAVE_WITHIN_S):
+            while _ask_to_leave(me):  # noqa: ASYNC110 - threads tell nobody
+                await anyio.sleep(0.01)
+            thread.is_closing = True
+        if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
-                await at_exit()
+                for sessions in _AT_THE_END:
+                    await sessions.close()
 
-        run(finish, is_interruptible=False)
-    thread.stop()
+    run(finish, is_interruptible=False)
+    if thread.is_closing:
+        thread.stop()
 
 
-def _is_guarded_elsewhere() -> bool:
-    """Ask the code of other threads that locks guard to leave; tell whether some still runs."""
-    others = [caller for caller in _CALLERS.copy() if caller is not _LOCAL.caller]
-    for caller in others:
-        for guard in caller.living_guards():
-            guard.ask_to_leave()
-    until_s = time.monotonic() + LEAVE_WITHIN_S
-    while any(caller.living_guards() for caller in others):
-        if time.monotonic() > until_s:
-            return True
-        time.sleep(0.01)
-    return False
+def _ask_to_leave(me: Caller) -> bool:
+    """Ask the code of other threads that holds grants to leave; tell whether some still runs."""
+    others = [caller for caller in _CALLERS.copy() if caller is not me]
+    guards = [guard for caller in others for guard in caller.living_guards()]
+    for guard in guards:
+        guard.ask_to_leave()
+    holding = [sessions.ask_holders(me) for sessions in _AT_THE_END]
+    return bool(guards) or any(holding)
 
 
 def _before_fork() -> None:
@@ -554,9 +635,7 @@ def _after_fork() -> None:
 def _forked() -> None:
     global _PROCESS  # noqa: PLW0603 - a fork is another process
     _FORMER.append(_PROCESS)
-    at_exit = _PROCESS.at_exit
     _PROCESS = Process()
-    _PROCESS.at_exit = at_exit
     _CALLERS.clear()
     _LOCAL.caller = Caller()
     _CALLERS.add(_LOCAL.caller)

@@ -227,3 +227,103 @@ def test_a_process_that_is_spawned_gets_the_cluster(url: str) -> None:
     found = output_of(text, url)
     assert "cannot be sent" in found
     assert found.endswith("False\n")
+
+
+def test_a_daemon_thread_holds_what_it_has_acquired_while_it_runs(url: str) -> None:
+    """Reproduces a lock that passed on while its holder worked, as no `with` stood around it."""
+    text = DAEMON.replace('with cluster.lock("daemon") as held', "if held := lock.acquire()")
+    text = '\n    lock = cluster.lock("acquired")' + text
+    later = "print(lock.describe().holder is not None)"
+    assert output_of(text.format(later=later, goes_on="True"), url) == "True\n"
+
+
+def test_a_daemon_thread_that_has_acquired_hears_of_the_end(
+    cluster: folkmoot.sync.Cluster, url: str
+) -> None:
+    """And one that waits for the same lock does not begin under it. One that has ended holds
+    nothing up.
+    """
+    text = """
+        import threading
+        lock, acquired = cluster.lock("told"), threading.Event()
+
+        def work():
+            held = lock.acquire()
+            acquired.set()
+            print("told", held.lost.wait(), flush=True)
+            held.release()
+
+        ended = threading.Thread(target=cluster.lock("left").acquire)
+        ended.start()
+        ended.join()
+        threading.Thread(target=work, daemon=True).start()
+        acquired.wait()
+        threading.Thread(target=work, daemon=True).start()
+        while not lock.describe().waiting:
+            pass
+    """
+    assert output_of(text, url) == "told True\n"
+    for name in ("told", "left"):
+        cluster.lock(name).acquire_nowait().release()
+
+
+WORKERS = {
+    "run": "jobs.run(job)",
+    "take": "with jobs.take() as task: job(task)",
+    "obtain": "task = jobs.obtain(); job(task); task.release()",
+    "raises": "jobs.run(lambda task: job(task) / 0)",
+}
+
+
+@pytest.mark.parametrize("form", WORKERS)
+def test_a_job_that_the_end_of_the_program_has_cut_short_comes_again(
+    cluster: folkmoot.sync.Cluster, url: str, form: str
+) -> None:
+    """Reproduces one that was acknowledged, as it returned when `lost` told it to."""
+    jobs = cluster.queue(f"cut/{form}")
+    jobs.put("film")
+    jobs.put("next")
+    text = f"""
+        import threading
+        jobs, begun = cluster.queue("cut/{form}"), threading.Event()
+
+        def job(task):
+            print(task.value, flush=True)
+            begun.set()
+            return task.lost.wait()
+
+        def work():
+            {WORKERS[form]}
+
+        threading.Thread(target=work, daemon=True).start()
+        begun.wait()
+    """
+    assert output_of(text, url) == "film\n"
+    assert [(one.value, one.attempts) for one in jobs.next(2)] == [("film", 0), ("next", 0)]
+
+
+def test_a_child_of_multiprocessing_ends_after_its_threads(
+    cluster: folkmoot.sync.Cluster, url: str
+) -> None:
+    """Reproduces one that closed its session under them, and waited for them for ever."""
+    text = """
+        import multiprocessing, threading
+        from concurrent.futures import ThreadPoolExecutor
+
+        def work():
+            threading.main_thread().join()
+            print(cluster.counter("late").add(1), flush=True)
+
+        def child():
+            global idle
+            cluster.lock("child's").acquire()
+            idle = ThreadPoolExecutor(1)
+            idle.submit(int)
+            threading.Thread(target=work).start()
+
+        process = multiprocessing.get_context("fork").Process(target=child)
+        process.start()
+        process.join()
+    """
+    assert output_of(text, url) == "1\n"
+    cluster.lock("child's").acquire_nowait().release()

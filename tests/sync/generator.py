@@ -111,7 +111,7 @@ BY_HAND = {
         return Transaction(self, timeout)
     """,
     "Cluster.exclusive": """
-        return exclusive(self.lock(name).acquire, timeout, skip=skip)
+        return exclusive(self.lock(name), timeout, skip=skip)
     """,
     "Cluster.stats": """
         cluster = self.session().cluster

@@ -1,0 +1,86 @@
+"""A `with` statement that is over, though its `__exit__` has not done its work.
+
+A signal's handler (Ctrl-C, Celery's soft time limit) may raise as `__exit__` is called, before its
+first line, where no `try` can be. But the statement looks `__exit__` up just before it calls
+`__enter__`, and holds what it has found for as long as it runs. So each statement is given an
+object of its own, and when that is freed without having returned, what was entered is undone.
+
+Not for an ExitStack, which looks at the class, nor for those who call `__enter__` themselves.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeVar, cast
+from weakref import finalize, ref
+
+from folkmoot.core.errors import GrantLost
+
+F = TypeVar("F", bound=Callable[..., None])
+Undo = list[Callable[[], object]]
+
+
+class _Latest(threading.local):
+    found: ref[partial[None]] | None = None
+    """What this thread has last found as an `__exit__`."""
+
+
+_LATEST = _Latest()
+
+
+class _Exit:
+    def __init__(self, function: Callable[..., None]) -> None:
+        self._function = function
+
+    def __get__(self, instance: object, owner: type | None = None) -> Callable[..., None]:
+        if instance is None:
+            return self._function
+        # No bound method: the interpreter takes that apart, and frees it, before it is called.
+        found = partial(_leave, self._function, instance, [])
+        _LATEST.found = ref(found)
+        return found
+
+
+def watched(function: F) -> F:
+    """Decorate the `__exit__` of a class whose `__enter__` uses `unless_left`."""
+    return cast("F", _Exit(function))
+
+
+def unless_left(instance: object) -> Undo:
+    """Return a list for `__enter__` to add to: what is called if `__exit__` does not return.
+
+    That may be in any thread, so it must not wait; and after `__exit__` has done all or a part.
+    """
+    latest, _LATEST.found = _LATEST.found, None
+    found = None if latest is None else latest()
+    undo: Undo = []
+    if found is not None and found.args[1] is instance:
+        watcher = finalize(found, _undo, undo, os.getpid())
+        watcher.atexit = False
+        found.args[2].append(watcher)
+    return undo
+
+
+def _leave(
+    function: Callable[..., None], instance: object, watchers: list[Any], *how: object
+) -> None:
+    try:
+        function(instance, *how)
+    except GrantLost:  # it has done its work
+        _detach(watchers)
+        raise
+    _detach(watchers)
+
+
+def _detach(watchers: list[Any]) -> None:
+    for watcher in watchers:
+        watcher.detach()
+
+
+def _undo(undo: Undo, process: int) -> None:
+    if process == os.getpid():  # a fork holds nothing of its parent's
+        for function in undo:
+            function()

@@ -1,0 +1,272 @@
+"""A loss, or a signal's exception, at the worst moment: nothing hangs, and nothing stays held."""
+
+from __future__ import annotations
+
+import dis
+import gc
+import itertools
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from types import FrameType
+from typing import Any
+
+import pytest
+
+import folkmoot
+import folkmoot.sync
+from folkmoot.primitives._guarded_grant import Ending
+from folkmoot.sync import thread
+from folkmoot.sync.generated import Cluster
+
+WITHIN_S = 5
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with folkmoot.sync.open("memory://") as cluster:
+        yield cluster
+
+
+def started(function: Callable[[], object]) -> Future[object]:
+    """Call it in a thread that the tests do not wait for, should it hang."""
+    future: Future[object] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 - for who waits
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def revoke(grant: folkmoot.sync.Grant) -> None:
+    """As the end of its ttl does. In the event loop."""
+    grant._async._holding.revoke(Ending("ttl"))
+
+
+def test_a_call_ends_whose_lock_is_lost_before_its_first_step(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    start, counter = thread.Call.start, cluster.counter("n")
+
+    def work() -> None:
+        with cluster.lock("l") as held:
+
+            def start_and_lose(call: thread.Call[Any]) -> None:
+                monkeypatch.undo()
+                start(call)
+                revoke(held)
+
+            monkeypatch.setattr(thread.Call, "start", start_and_lose)
+            counter.add(1)
+
+    with pytest.raises(folkmoot.LockLost):
+        started(work).result(WITHIN_S)
+    assert cluster.lock("l").describe().holder is None
+    assert counter.get() == 0
+
+
+def test_a_release_is_sent_though_ctrl_c_comes_before_its_first_step(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant, loop = cluster.lock("l").acquire(), thread.this_process().start()
+
+    def interrupted(_: object) -> None:
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(thread.Call, "wait", interrupted)
+    loop.pause()
+    with pytest.raises(KeyboardInterrupt):
+        grant.release()
+    loop.resume()
+    assert cluster.lock("l").describe().holder is None
+
+
+@pytest.mark.parametrize("job_ends", ["in a call", "by check", "when told"])
+def test_a_worker_under_a_lock_ends_with_it(cluster: Cluster, job_ends: str) -> None:
+    """Reproduces `run` that took the loss for a failed job, and went on without the lock."""
+    jobs, begun = cluster.queue("jobs", attempts=1), threading.Event()
+    jobs.put("film")
+
+    def job(held: folkmoot.sync.Grant, task: folkmoot.sync.Task[str]) -> None:
+        begun.set()
+        if job_ends == "in a call":
+            cluster.counter("never").wait_for(at_least=1)
+        assert task.lost.wait(WITHIN_S)
+        if job_ends == "by check":
+            held.check()
+
+    def work() -> None:
+        with cluster.lock("l") as held:
+            jobs.run(partial(job, held))
+
+    working = started(work)
+    assert begun.wait(WITHIN_S)
+    while job_ends == "in a call" and not cluster.counter("never").describe().waiting:
+        pass
+    cluster.lock("l").break_lock()
+    with pytest.raises(folkmoot.LockLost):
+        working.result(WITHIN_S)
+    with jobs.take(timeout=0) as task:
+        assert task.attempt == 1
+
+
+@pytest.mark.parametrize("inner", ["schedule", "election", "modify"])
+def test_a_function_that_goes_on_after_the_loss_around_it_counts_for_nothing(
+    cluster: Cluster, inner: str
+) -> None:
+    def function(_: object) -> int:
+        with suppress(folkmoot.LockLost):
+            cluster.counter("never").wait_for(at_least=1)
+        return 1
+
+    runs: dict[str, Callable[[], object]] = {
+        "schedule": lambda: cluster.schedule("s", every=0.01).run(function),
+        "election": lambda: cluster.election("e").run(function),
+        "modify": lambda: cluster.map("m", int).modify("k", function),
+    }
+    returned = []
+
+    def work() -> None:
+        with cluster.lock("l"):
+            returned.append(runs[inner]())
+
+    working = started(work)
+    while not cluster.counter("never").describe().waiting:
+        assert not working.done(), working.result()
+    cluster.lock("l").break_lock()
+    with pytest.raises(folkmoot.LockLost):
+        working.result(WITHIN_S)
+    assert not returned
+    assert not cluster.map("m").contains("k")
+
+
+def test_a_second_loss_does_not_pass_a_leadership_on_while_its_function_runs(
+    cluster: Cluster,
+) -> None:
+    election = cluster.election("e")
+
+    async def lose(grant: folkmoot.sync.Grant) -> None:
+        revoke(grant)
+
+    def lead(held: folkmoot.sync.Grant, term: folkmoot.sync.Term[Any]) -> None:
+        for grant in (term, held):
+            started(partial(thread.run, partial(lose, grant))).result(WITHIN_S)
+            leaders.append(started(election.leader).result(WITHIN_S))
+
+    leaders: list[object] = []
+    with pytest.raises(folkmoot.LockLost), cluster.lock("l") as held:
+        election.run(partial(lead, held))
+    assert len(leaders) == 2
+    assert None not in leaders
+    assert election.leader() is None
+
+
+def test_ctrl_c_in_a_function_that_is_deposed_ends_the_campaign(cluster: Cluster) -> None:
+    election, terms = cluster.election("e"), []
+
+    def lead(term: folkmoot.sync.Term[Any]) -> None:
+        terms.append(term)
+        if len(terms) == 1:
+            started(lambda: election.evict(term.number))
+            assert term.lost.wait(WITHIN_S)
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        election.run(lead)
+
+
+def test_a_job_that_has_ended_is_not_kept(cluster: Cluster) -> None:
+    """Reproduces a worker that kept each item that it had ever worked on."""
+    jobs = cluster.queue("jobs")
+    for number in range(3):
+        jobs.put(number)
+
+    def job(task: folkmoot.sync.Task[int]) -> None:
+        if task.value == 2:
+            raise RuntimeError("the last")
+
+    with pytest.raises(RuntimeError, match="the last"):
+        jobs.run(job, ends_on_error=True)
+    cluster.election("e").run(lambda term: None)
+    assert not cluster.session().cluster.client.guarding
+
+
+class SoftTimeLimit(Exception):
+    """What a signal's handler raises."""
+
+
+def is_a_moment(frame: FrameType, event: str) -> bool:
+    """Whether Python runs a signal's handler here: where a function begins, and after one that is
+    in C or was called with `*args`. What finalizers and generators raise, it may print and drop.
+    """
+    code, caller = frame.f_code, frame.f_back
+    if code.co_name in ("__del__", "<genexpr>", "remove", "_remove"):
+        return False
+    if event == "return" and caller is not None:
+        return dis.opname[caller.f_code.co_code[caller.f_lasti]] == "CALL_FUNCTION_EX"
+    return event in ("call", "c_return")
+
+
+def strike(function: Callable[[], object], moment: int) -> SoftTimeLimit | None:
+    """Call it, and raise at such a moment. Return that, with its frames; None: there are fewer."""
+    moments, raised = itertools.count(), list[SoftTimeLimit]()
+
+    def profile(frame: FrameType, event: str, _: object) -> None:
+        if is_a_moment(frame, event) and next(moments) == moment:
+            raised.append(SoftTimeLimit())
+            raise raised[0]
+
+    gc.disable()  # its finalizers are not of this call
+    try:
+        sys.setprofile(profile)
+        function()
+    except SoftTimeLimit:
+        pass
+    finally:
+        sys.setprofile(None)
+        gc.enable()
+    return raised[0] if raised else None
+
+
+@pytest.mark.filterwarnings("ignore:.*was never entered:RuntimeWarning")
+@pytest.mark.parametrize(
+    "form", ["with", "hold", "exclusive", "locks", "lead", "join", "cursor", "revoked"]
+)
+def test_nothing_stays_held_wherever_a_signal_strikes(cluster: Cluster, form: str) -> None:
+    lock, group, topic = cluster.lock("l"), cluster.group("g"), cluster.topic("t")
+    election, client = cluster.election("e"), cluster.session().cluster.client
+    makers: dict[str, Callable[[], Any]] = {
+        "with": lambda: lock,
+        "locks": lambda: cluster.locks("l", "m"),
+        "lead": election.lead,
+        "join": lambda: group.join("me"),
+        "cursor": lambda: topic.cursor("c"),
+    }
+
+    async def lose(grant: folkmoot.sync.Grant) -> None:
+        revoke(grant)
+
+    def body() -> None:
+        with suppress(folkmoot.LockLost), makers.get(form, lock.hold)() as held:
+            if form == "revoked":
+                thread.run(partial(lose, held), is_interruptible=False)
+
+    function = cluster.exclusive("l")(lambda: None) if form == "exclusive" else body
+    function()
+    for moment in itertools.count():
+        raised = strike(function, moment)  # kept, as who reports it does
+        looks = (not group.members() and not client.guard_count for _ in range(200))
+        assert sum(itertools.islice(filter(None, looks), 3)) == 3, f"at {moment}: {raised!r}"
+        if raised is None:
+            break
+    assert moment > 20
+    assert not lock._held
+    assert not client.guarding
