@@ -20,6 +20,17 @@ from folkmoot.core.errors import Fenced
 from folkmoot.integrations.fencing import token_of
 
 _DIGITS = 20
+_MARKS: set[int] = set()
+"""The descriptors that threads of this process lock, or are about to."""
+
+
+def _close_marks() -> None:
+    """In a fork: its copies would keep the locks, if the parent were killed before it unlocks."""
+    while _MARKS:
+        os.close(_MARKS.pop())
+
+
+os.register_at_fork(after_in_child=_close_marks)
 
 
 def write(path: Path, data: bytes, grant: Fence | int) -> None:
@@ -31,6 +42,7 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
     token, path = token_of(grant), path.resolve()
     mark = os.open(path.with_name(f".{path.name}.token"), os.O_RDWR | os.O_CREAT, 0o666)
     try:
+        _MARKS.add(mark)
         fcntl.flock(mark, fcntl.LOCK_EX)
         # Always as many digits, in one write over the old ones: a crash leaves the one or the
         # other. Fewer are there only if the very first write was cut off, before any data.
@@ -42,7 +54,11 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
         os.fsync(mark)  # first: from here on no smaller one may write, whatever becomes of this one
         _replace(path, data)
     finally:
-        os.close(mark)
+        _MARKS.discard(mark)
+        try:
+            fcntl.flock(mark, fcntl.LOCK_UN)  # closing does not unlock while a fork has a copy
+        finally:
+            os.close(mark)
 
 
 def _replace(path: Path, data: bytes) -> None:

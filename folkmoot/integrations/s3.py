@@ -7,10 +7,12 @@ The token stands in the object's metadata. It is compared, and the object replac
 still the one that was compared (`If-Match`): what another process writes in between makes this one
 compare again. The store has to support that, as AWS does.
 
-WHAT S3 CANNOT DO. It tells two versions apart by their bytes alone. So the same bytes may not be
-written again under another token: that raises UsageError. And an object that is deleted forgets its
-token: write an empty one instead. Where this does not fit, write each version under a key that has
-the token in its name, and that key into a map, with `fence=held`.
+WHAT S3 CANNOT DO. It tells two versions apart by their bytes alone. If bytes come back under a
+greater token, a writer that compared them long ago, and has stood still since, replaces them. So
+EACH TOKEN HAS TO WRITE BYTES OF ITS OWN: let them contain the token. Bytes that another token wrote
+raise UsageError, but only the last VERSIONS are remembered. And an object that is deleted forgets
+its token. Where this does not fit, write each version under a key that has the token in its name,
+and that key into a map, with `fence=held`.
 """
 
 from __future__ import annotations
@@ -23,6 +25,11 @@ from folkmoot.core.errors import ConditionFailed, Fenced, UsageError
 from folkmoot.integrations.fencing import token_of
 
 KEY = "fencing-token"
+EARLIER = "fencing-earlier"
+"""In the metadata: `etag:token` of the versions before this one, the oldest first."""
+VERSIONS = 20
+"""So many are remembered, the present one among them: S3 takes 2 KB of metadata."""
+_ETAG_DIGITS = 12
 ATTEMPTS = 20
 _ABSENT = {"404", "NoSuchKey", "NotFound"}
 _CHANGED = {"412", "PreconditionFailed", "409", "ConditionalRequestConflict"}
@@ -32,15 +39,17 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
     """Write an object, unless a greater token has written it. `more` goes to `put_object`.
 
     `grant` is what is held, or its token. Raises, with nothing written, Fenced, ConditionFailed
-    where others keep writing it, and UsageError for the same bytes under another token.
+    where others keep writing it, and UsageError for bytes that one of the last 20 versions had
+    under another token. Older bytes are written, and NOT protected: see this module's docstring.
     """
     from botocore.exceptions import ClientError
 
     token = token_of(grant)
-    etag = f'"{hashlib.md5(body, usedforsecurity=False).hexdigest()}"'
+    etag = hashlib.md5(body, usedforsecurity=False).hexdigest()[:_ETAG_DIGITS]
     metadata = {**more.pop("Metadata", {}), KEY: str(token)}
     for _ in range(ATTEMPTS):
         condition: dict[str, str] = {"IfNoneMatch": "*"}
+        metadata.pop(EARLIER, None)
         try:
             found = client.head_object(Bucket=bucket, Key=key)
         except ClientError as error:
@@ -50,11 +59,15 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
             greatest = int(found["Metadata"].get(KEY, 0))
             if token < greatest:
                 raise Fenced(f"{bucket}/{key}: token {greatest} has written it, above {token}")
-            if token != greatest and found["ETag"] == etag:
+            versions = _versions(found, greatest)
+            if versions.get(etag, token) != token:
                 raise UsageError(
-                    f"{bucket}/{key} has these very bytes, by token {greatest}, and S3 could not "
-                    "tell a new version from it: let them contain the token, or use another key"
+                    f"{bucket}/{key} has had these very bytes, by token {versions[etag]}, and S3 "
+                    "could not tell a new version from that: let them contain the token, or use "
+                    "another key"
                 )
+            earlier = [f"{one}:{by}" for one, by in versions.items() if one != etag]
+            metadata[EARLIER] = ",".join(earlier[1 - VERSIONS :])
             condition = {"IfMatch": found["ETag"]}
         try:
             client.put_object(
@@ -66,3 +79,12 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
         else:
             return
     raise ConditionFailed(f"{bucket}/{key}: others wrote it on {ATTEMPTS} attempts")
+
+
+def _versions(found: dict[str, Any], token: int) -> dict[str, int]:
+    """Return the tokens of an object's last versions by their ETags, the oldest first."""
+    earlier = (one.split(":") for one in found["Metadata"].get(EARLIER, "").split(",") if one)
+    return {
+        **{etag: int(by) for etag, by in earlier},
+        found["ETag"].strip('"')[:_ETAG_DIGITS]: token,
+    }

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
+import os
 import sqlite3
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -183,6 +187,50 @@ def test_a_file_is_replaced_by_rising_tokens_only(tmp_path: Path) -> None:
     assert path.read_bytes() == b"59"
 
 
+def test_a_copy_of_the_descriptor_does_not_keep_a_file_locked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As a fork has one. Reproduces writers that waited for as long as an idle pool lived."""
+    flock, copies = fcntl.flock, []
+
+    def copy_and_lock(descriptor: int, how: int) -> None:
+        copies.append(os.dup(descriptor))
+        flock(descriptor, how)
+
+    monkeypatch.setattr(fcntl, "flock", copy_and_lock)
+    files.write(tmp_path / "report", b"one", 1)
+    with (tmp_path / ".report.token").open() as mark:
+        flock(mark, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    for copy in copies:
+        os.close(copy)
+
+
+KILLED_WRITER = """
+import os, pathlib, sys
+from folkmoot.integrations import files
+
+def fork_and_die(*_):
+    if os.fork() == 0:
+        print("forked", flush=True)
+        sys.stdin.read()
+    os._exit(0)
+
+files._replace = fork_and_die
+files.write(pathlib.Path(sys.argv[1]), b"one", 1)
+"""
+
+
+@pytest.mark.e2e
+def test_the_fork_of_a_writer_that_dies_does_not_keep_a_file_locked(tmp_path: Path) -> None:
+    command = [sys.executable, "-c", KILLED_WRITER, str(tmp_path / "report")]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+        assert writer.stdout is not None
+        assert writer.stdout.readline() == b"forked\n"
+        writer.wait()
+        with (tmp_path / ".report.token").open() as mark:
+            fcntl.flock(mark, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
 # S3
 
 
@@ -213,8 +261,22 @@ def test_an_object_is_replaced_by_rising_tokens_only(bucket: Any) -> None:
 def test_s3_cannot_tell_the_same_bytes_apart(bucket: Any) -> None:
     s3.put(bucket, "bucket", "report", b"one", 3)
     s3.put(bucket, "bucket", "report", b"one", 3)
-    with pytest.raises(folkmoot.UsageError, match="has these very bytes, by token 3"):
+    with pytest.raises(folkmoot.UsageError, match="has had these very bytes, by token 3"):
         s3.put(bucket, "bucket", "report", b"one", 4)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_bytes_do_not_come_back_under_a_greater_token(bucket: Any) -> None:
+    """Reproduces token 5, which had compared "idle", replacing the "idle" of token 7."""
+    for body in (b"idle", b"busy", b"idle"):
+        s3.put(bucket, "bucket", "state", body, 5)
+    for token in range(6, 6 + s3.VERSIONS):
+        with pytest.raises(folkmoot.UsageError, match="has had these very bytes, by token 5"):
+            s3.put(bucket, "bucket", "state", b"idle", 2**63)
+        s3.put(bucket, "bucket", "state", b"busy %d" % token, 2**62 + token)
+    metadata = bucket.head_object(Bucket="bucket", Key="state")["Metadata"]
+    assert len(str(metadata)) < 1024  # half of what S3 takes
+    s3.put(bucket, "bucket", "state", b"idle", 2**63)  # the limit that the docs state
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
