@@ -7,11 +7,13 @@ key of a map that lives for `membership_timeout` seconds (30) from its last hear
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, TypeVar
 
+import attrs
 import tooz
 from tooz import coordination
 from tooz.locking import Lock as ToozLock
@@ -213,20 +215,30 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{_text(name)}"))
 
 
+@attrs.frozen(eq=False)
+class _Acquired:
+    """One `acquire` that was not released yet. Shared ones may have the same grant."""
+
+    grant: folkmoot.sync.Grant
+    is_shared: bool
+    thread: int = attrs.field(factory=threading.get_ident)
+
+
 class Lock(ToozLock):
-    """A lock that one holds alone, or several share."""
+    """A lock that one holds alone, or several share. Threads may share the object."""
 
     def __init__(self, name: bytes, lock: folkmoot.sync.ReadWriteLock) -> None:
         super().__init__(name)
         self._lock = lock
-        self._grant: folkmoot.sync.Grant | None = None
-        self._shares = 0
-        """How often this object shares it."""
+        self._acquired: list[_Acquired] = []
+        self._changing = threading.Lock()
+        """Around each use of `_acquired`; never held while the cluster is asked."""
 
     @property
     def acquired(self) -> bool:
         """Whether this object holds it."""
-        return self._grant is not None and self._grant.held
+        with self._changing:
+            return any(one.grant.held for one in self._acquired)
 
     def is_still_owner(self) -> bool:
         """Whether this object holds it."""
@@ -236,31 +248,40 @@ class Lock(ToozLock):
         self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
     ) -> bool:
         """Wait for the lock, for ever or for so many seconds; tell whether it was granted."""
-        if shared and self._shares and self.acquired:
-            self._shares += 1
-            return True
+        me = threading.get_ident()
+        with self._changing:
+            # What this thread has lost, it need not release any more.
+            self._acquired = [one for one in self._acquired if one.thread != me or one.grant.held]
+            for one in self._acquired:
+                if shared and one.is_shared and one.grant.held:
+                    self._acquired.append(_Acquired(one.grant, shared))
+                    return True
         if blocking is False:
             timeout = 0
         elif blocking is not True:
             timeout = blocking
         try:
             acquire = self._lock.acquire_read if shared else self._lock.acquire_write
-            self._grant = acquire(timeout=timeout)
+            grant = acquire(timeout=timeout)
         except LockTimeout:
             return False
-        self._shares = int(shared)
+        with self._changing:
+            self._acquired.append(_Acquired(grant, shared))
         return True
 
     def release(self) -> bool:
         """Give it back; False where this object does not hold it (any more)."""
-        if self._shares > 1 and self.acquired:
-            self._shares -= 1
-            return True
-        grant, self._grant, self._shares = self._grant, None, 0
-        if grant is None:
-            return False
+        me = threading.get_ident()
+        with self._changing:
+            if not self._acquired:
+                return False
+            # Its own first, also if that is lost: another thread may have the lock by now.
+            mine = max(self._acquired, key=lambda one: (one.thread == me, one.grant.held))
+            self._acquired.remove(mine)
+            if any(one.grant is mine.grant for one in self._acquired):
+                return mine.grant.held
         try:
-            grant.release()
+            mine.grant.release()
         except NotHeld:
             return False
         return True

@@ -5,10 +5,15 @@ import os
 import re
 import subprocess
 import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+import folkmoot.sync
+from folkmoot.integrations.tooz import Lock
 from folkmoot.testing import Servers
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
@@ -29,3 +34,41 @@ def test_its_own_tests_pass(folkmoot_servers: Servers) -> None:
     passed = re.search(r"(\d+) passed, 1 skipped", done.stdout)
     assert passed, done.stdout[-3000:] + done.stderr
     assert int(passed[1]) >= 80
+
+
+@pytest.fixture
+def behind() -> Iterator[folkmoot.sync.ReadWriteLock]:
+    with folkmoot.sync.open("memory://") as cluster:
+        yield cluster.read_write_lock("x")
+
+
+def test_threads_that_wait_to_share_one_object_give_all_back(
+    behind: folkmoot.sync.ReadWriteLock,
+) -> None:
+    lock, both = Lock(b"x", behind), threading.Barrier(2)
+
+    def read() -> bool:
+        assert lock.acquire(shared=True)
+        both.wait(10)
+        return lock.release()
+
+    with ThreadPoolExecutor(2) as pool:
+        with behind.acquire_write():
+            readers = [pool.submit(read) for _ in range(2)]
+            while behind.describe().waiting < 2:
+                pass
+        assert [one.result(10) for one in readers] == [True, True]
+    assert not behind.describe().holders
+
+
+def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
+    behind: folkmoot.sync.ReadWriteLock,
+) -> None:
+    lock = Lock(b"x", behind)
+    assert lock.acquire()
+    assert lock.break_()
+    with ThreadPoolExecutor(1) as pool:
+        assert pool.submit(lock.acquire).result(10)
+        assert not lock.release()
+        assert lock.acquired
+        assert pool.submit(lock.release).result(10)
