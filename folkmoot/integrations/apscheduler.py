@@ -6,32 +6,50 @@
 
 A scheduler that is started in each worker of a web application runs each job once per worker. With
 `only_one` they elect one of them; the others stand by, and one goes on when it ends.
+
+One that stands by does not see what the leader runs, and takes it for missed. So when each job ran
+last is in the cluster, written under the leader's fencing token BEFORE the job is begun.
 """
 
 from __future__ import annotations
 
+import hashlib
+import math
+import re
 import threading
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 import folkmoot.sync
-from folkmoot.core.errors import ClosedError
+from folkmoot.core.errors import ClosedError, NotHeld
 
 LOOK_S = 0.5
 """So often a scheduler is looked at: once it is shut down, another process leads."""
+KEPT_S = 400 * 24 * 3600.0
+"""So long the last run is known of a job that may be late without a limit: a yearly one, too."""
+CLOCKS_S = 3600.0
+"""And so much longer than a job may be late: clocks differ."""
 
 
 def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     """Start a scheduler of APScheduler 3, which runs its jobs only while this process leads.
 
-    `name` is that of the election: another one for each application. A job that runs while the
-    leadership is lost is not stopped: where that matters, it takes a lock of its own, and passes on
-    its fencing token.
+    `name` is that of the election: another one for each application. The next leader does not
+    repeat a run, and makes up for one that nobody began, within its `misfire_grace_time`. It knows
+    a job by its `id`, or else by its name and trigger. A job that runs while the leadership is lost
+    is not stopped: where that matters, it takes a lock of its own, and passes on its fencing token.
     """
+    runs = _Runs(cluster.map(f"{name}/runs", float))
+    # APScheduler's events come after a job was begun: there is no public way to come before.
+    lookup = scheduler._lookup_executor  # noqa: SLF001
+    scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
     scheduler.start(paused=True)
 
     def lead(term: folkmoot.sync.Term[Any]) -> None:
-        scheduler.resume()
+        runs.take_over(term)
+        if scheduler.running:
+            scheduler.resume()
         try:
             while scheduler.running and not term.lost.wait(LOOK_S):
                 pass
@@ -44,3 +62,58 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
             cluster.election(name).run(lead)  # until `lead` returns: the scheduler was shut down
 
     threading.Thread(target=campaign, name=f"folkmoot {name}", daemon=True).start()
+
+
+class _Runs:
+    """When each job was due last, of the times for which it was begun."""
+
+    def __init__(self, last: folkmoot.sync.Map[float]) -> None:
+        self._last = last
+        self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
+        """With what the leaders before it wrote. Not this one: two jobs may have one key."""
+
+    def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
+        """This process leads from now on."""
+        self._reign = term, dict(self._last.items())
+
+    def claim(self, job: Any, times: list[datetime]) -> list[datetime]:
+        """Return the times for which nobody has run a job, and note that this process does.
+
+        Raises, and APScheduler logs it, where this process does not lead.
+        """
+        if self._reign is None:
+            raise NotHeld("this scheduler was resumed, and its process does not lead")
+        (term, before), key = self._reign, _key(job)
+        # Each process counts an interval from its own start, and draws a jitter of its own.
+        interval_s, jitter_s = (
+            getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
+        )
+        done = before.get(key, -math.inf) + max(interval_s / 2, jitter_s)
+        times = [one for one in times if one.timestamp() > done]
+        if times:
+            ttl = min(job.misfire_grace_time or KEPT_S, KEPT_S) + CLOCKS_S
+            self._last.set(key, times[-1].timestamp(), ttl=ttl, fence=term)
+        return times
+
+
+class _Executor:
+    """Stands for one of the scheduler's, and passes on the runs that are this process's."""
+
+    def __init__(self, executor: Any, runs: _Runs) -> None:
+        self._executor = executor
+        self._runs = runs
+
+    def submit_job(self, job: Any, run_times: list[datetime]) -> None:
+        """Begin a job, unless another process has."""
+        if times := self._runs.claim(job, run_times):
+            self._executor.submit_job(job, times)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._executor, name)
+
+
+def _key(job: Any) -> str:
+    """Return what all processes know a job by: an `id` that was not given is random."""
+    is_random = re.fullmatch("[0-9a-f]{12}4[0-9a-f]{19}", job.id)
+    known_by = f"{job.name} {job.trigger}" if is_random else job.id
+    return hashlib.sha256(known_by.encode()).hexdigest()[:32]  # a key's length is limited

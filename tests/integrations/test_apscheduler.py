@@ -1,8 +1,11 @@
 """Schedulers in several processes (here: with clusters of their own): one runs the jobs."""
 
+import queue
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from typing import Any
 
 import pytest
 from apscheduler.schedulers.background import BackgroundScheduler
@@ -45,3 +48,33 @@ def test_one_runs_the_jobs_and_another_goes_on(url: str) -> None:
             ran.remove(runs)
             assert len(ran) == left
         assert ran[0].wait(10)
+
+
+@pytest.mark.parametrize("trigger", ["cron", "interval"])
+def test_the_next_leader_runs_what_was_missed_and_nothing_again(trigger: str) -> None:
+    """Reproduces a report that each process sent when it came to lead."""
+    due = datetime.now(UTC) - timedelta(minutes=5)  # noqa: TID251 - APScheduler goes by it
+    ran: queue.Queue[str] = queue.Queue()
+    when: dict[str, Any] = {"hours": 24}
+    if trigger == "cron":
+        when = {"hour": due.hour, "minute": due.minute}
+    with folkmoot.sync.open("memory://") as cluster:
+        for number, expected in enumerate([["report", "twin", "0"], ["1"], ["2"]]):
+            scheduler = BackgroundScheduler(
+                executors={"default": {"type": "debug"}},  # one job after the other
+                job_defaults={"misfire_grace_time": 3600},
+                timezone=UTC,
+            )
+            # Intervals count from the start of each process.
+            mine = due + timedelta(seconds=number if trigger == "interval" else 0)
+            for name in ("report", "twin"):
+                scheduler.add_job(ran.put, trigger, [name], next_run_time=mine, **when)
+            scheduler.add_job(
+                ran.put, "date", [str(number)], run_date=due + timedelta(0, 60 + number)
+            )
+            only_one(scheduler, cluster, "reports")
+            try:
+                assert sorted(ran.get(timeout=10) for _ in expected) == sorted(expected)
+            finally:
+                scheduler.shutdown()
+        assert ran.empty()
