@@ -20,8 +20,9 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._kept import Kept
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions
-from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
-from folkmoot.primitives.map_watch import MapChange
+from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchEvent
+from folkmoot.primitives.map_types import Range
+from folkmoot.primitives.map_watch import MapChange, MapSource
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -39,27 +40,19 @@ class Instance:
 class Registration(Kept[Instance]):
     """An instance that is listed while its body runs: `name`, `set_healthy(False)`."""
 
-    def __init__(self, resource: Any, values: Any, name: str, value: Instance) -> None:
-        super().__init__(resource, values, name, value)
-        self._instance = value
-
     async def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
         """Say whether it can be used. Watches hear Changed."""
-        await self._change(timeout, is_healthy=is_healthy)
+        await self._update(lambda old: attrs.evolve(old, is_healthy=is_healthy), timeout)
 
     async def set_metadata(
         self, metadata: dict[str, Any], *, timeout: Duration | None = None
     ) -> None:
         """Say something else of it: its load, say. Watches hear Changed."""
-        await self._change(timeout, metadata=metadata)
+        await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
 
     async def update(self, value: Instance, *, timeout: Duration | None = None) -> None:
         """Change all of it: address, metadata and health. Watches hear Changed."""
-        self._instance = value
         await super().update(value, timeout=timeout)
-
-    async def _change(self, timeout: Duration | None, **what: Any) -> None:
-        await self.update(attrs.evolve(self._instance, **what), timeout=timeout)
 
 
 @instead(
@@ -107,7 +100,7 @@ class Registry(Mapped[Instance]):
     async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
         """Return the names of all services that have an instance, in order."""
         names = await self._map.keys(**options)
-        return list(dict.fromkeys(name.rpartition("/")[0] for name in names))
+        return sorted({name.rpartition("/")[0] for name in names})
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return what an operator wants to know."""
@@ -121,8 +114,29 @@ class Registry(Mapped[Instance]):
         It yields Changed and Deleted, whose `key` is "SERVICE/NUMBER", and, where some were missed,
         Resync with all there are. With `initial`, a Resync comes first.
         """
-        prefix = _prefix(service) if service else None
-        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+        if not service:
+            return self._map.watch(initial=initial, buffer=buffer)
+        where = _Service(_prefix(service))
+        source = MapSource(self._resource, where, self._map._values)  # noqa: SLF001 - of the kit
+        return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer)
+
+
+class _Service(Range):
+    """The instances of one service: not those of "api/v2" for "api"."""
+
+    def __contains__(self, key: str) -> bool:
+        return key.rpartition("/")[0] + "/" == self.prefix
+
+
+class _ServiceWatch(Watch[MapChange[Instance]]):
+    """A watch of one service. The servers send all that has its prefix."""
+
+    source: MapSource[Instance]
+
+    def take(self, event: WatchEvent) -> None:
+        """Buffer an event, unless it is of another service."""
+        if event.kind == "cleared" or event.payload[0] in self.source.where:
+            super().take(event)
 
 
 def _prefix(service: str) -> str:
