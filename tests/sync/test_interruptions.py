@@ -29,6 +29,8 @@ WITHIN_S = 5
 def cluster() -> Iterator[Cluster]:
     with folkmoot.sync.open("memory://") as cluster:
         yield cluster
+    while gc.collect():  # what the frames of its errors have kept is not for the next test
+        pass
 
 
 def started(function: Callable[[], object]) -> Future[object]:
