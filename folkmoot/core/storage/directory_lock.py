@@ -34,6 +34,7 @@ class DirectoryLock:
     def __init__(self, root: Path) -> None:
         """Take it. Raises DirectoryLocked naming who has it, or OSError."""
         self._root = root
+        self._process = os.getpid()
         self._mutex = threading.Lock()
         self._file: int | None = None
         self._directory: int | None = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -64,7 +65,7 @@ class DirectoryLock:
         """Give it up."""
         self._close_file()
         if self._directory is not None:
-            os.close(self._directory)
+            self._unlock(self._directory)
             self._directory = None
 
     def _lock_directory(self, handle: int) -> None:
@@ -91,8 +92,15 @@ class DirectoryLock:
 
     def _close_file(self) -> None:
         if self._file is not None:
-            os.close(self._file)
+            self._unlock(self._file)
             self._file = None
+
+    def _unlock(self, handle: int) -> None:
+        """Closing alone leaves it locked while a fork has a copy; and a fork must not unlock."""
+        if os.getpid() == self._process:
+            with contextlib.suppress(OSError):
+                fcntl.flock(handle, fcntl.LOCK_UN)
+        os.close(handle)
 
     def _held(self) -> DirectoryLocked:
         holder = ""
