@@ -145,7 +145,7 @@ class OpenClaim:
         """Return what to raise where a command of the claim has no answer, as `error` says. What it
         may have been granted all the same is given back: see `give_up`.
         """
-        if self.waiter.done:  # the session is over, and the claim with it
+        if self.waiter.done or not self.is_listed:  # ended with its session, or by a hand-over
             await self.waiter.wait()
         if isinstance(error, SessionEnded):
             return error

@@ -108,13 +108,19 @@ class Insistent(Call[Any]):
     its answer need not be awaited, and it cannot be withdrawn.
     """
 
-    __slots__ = ("_again", "_resource_id")
+    __slots__ = ("_again", "_is_needed", "_resource_id")
     is_plain = False
 
     def __init__(
-        self, resource: ResourceHandle, operation: Callable[..., object], *args: object
+        self,
+        resource: ResourceHandle,
+        operation: Callable[..., object],
+        *args: object,
+        is_needed: Callable[[], bool] = lambda: True,
     ) -> None:
+        """`is_needed` is asked before it is issued again."""
         super().__init__(resource, operation.__name__, args, None)
+        self._is_needed = is_needed
         self._again = (operation, args)
         self._resource_id = resource.target.id
 
@@ -142,11 +148,11 @@ class Insistent(Call[Any]):
 
     def run_out(self) -> None:
         """It is time to try again, if that is still the session that it is about."""
-        if self.resource.client.session_id != self.session_id:
+        if self.resource.client.session_id != self.session_id or not self._is_needed():
             super().finished()
             return
         operation, args = self._again
-        again = Insistent(self.resource, operation, *args)
+        again = Insistent(self.resource, operation, *args, is_needed=self._is_needed)
         again.waiter = self.waiter
         again.issue()
 

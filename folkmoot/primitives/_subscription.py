@@ -23,7 +23,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -42,6 +41,7 @@ from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.wakeup import Waiter
 from folkmoot.primitives._subscriptions import EVERYTHING
+from folkmoot.primitives._watch import unsubscribe
 from folkmoot.primitives.topic_machine import TopicMachine
 
 if TYPE_CHECKING:
@@ -145,9 +145,8 @@ class Subscription(Generic[M]):
         self._resource.unlisten(self)
         others = _OPEN[self._resource]
         others.discard(self)
-        if not others and self._end is None:
-            with suppress(FolkmootError):  # a session that is gone subscribes to nothing
-                self._resource.send(TopicMachine.unsubscribe, *EVERYTHING).abandon()
+        if self._end is None:
+            unsubscribe(self._resource, EVERYTHING, lambda: not others)
         self._wake()
 
     def restart(self, since: int) -> None:

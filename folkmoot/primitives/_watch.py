@@ -53,6 +53,7 @@ from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.core.wakeup import Waiter
+from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._subscriptions import EVERYTHING, Filter, SubscribedMachine, Subscriptions
 
 if TYPE_CHECKING:
@@ -175,13 +176,14 @@ class Feed:
         self._filters.add(number, *watch.source.filter)
         return number
 
-    def leave(self, number: int, resource: ResourceHandle) -> bool:
-        """Remove a watch; say whether it was the last with its filter."""
+    def leave(self, number: int, resource: ResourceHandle, *, is_subscribed: bool) -> None:
+        """Remove a watch; unsubscribe where it was the last with its filter."""
         kind, text = self._watches.pop(number).source.filter
         self._filters.drop(number)
         if not self._watches:
             resource.unlisten(self)
-        return not self._filters.has(kind, text)
+        if is_subscribed:
+            unsubscribe(resource, (kind, text), lambda: not self._filters.has(kind, text))
 
     def on_event(self, index: int, kind: str, payload: object) -> None:
         """Hand an event to the watches that it is for."""
@@ -217,6 +219,13 @@ class Feed:
         if has_key:
             watches = [self._watches[one] for one in self._filters.matching(event.payload[0])]
         return [watch for watch in watches if kind in watch.source.events]
+
+
+def unsubscribe(resource: ResourceHandle, which: Filter, is_unused: Callable[[], bool]) -> None:
+    """End a subscription of the session if no reader uses it: also under overload."""
+    if is_unused() and not resource.target.deleted:
+        with suppress(UsageError):  # in a fork, which has none
+            Insistent(resource, SubscribedMachine.unsubscribe, *which, is_needed=is_unused).issue()
 
 
 _FEEDS: WeakKeyDictionary[ResourceHandle, Feed] = WeakKeyDictionary()
@@ -302,10 +311,7 @@ class Watch(Generic[C]):
             return
         self._is_open = False
         self._buffer.clear()
-        is_last = self._feed.leave(self._number, self._resource)
-        if is_last and self._end is None:
-            with suppress(FolkmootError):  # a session that is gone subscribes to nothing
-                self._resource.send(SubscribedMachine.unsubscribe, *self.source.filter)
+        self._feed.leave(self._number, self._resource, is_subscribed=self._end is None)
         self._wake()
 
     def __aiter__(self) -> Self:

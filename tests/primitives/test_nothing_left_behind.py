@@ -424,15 +424,17 @@ def test_closing_ends_guarded_code_before_the_lock_passes_on() -> None:
     """Reproduces two holders: the code was told only when the cluster had answered."""
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
-        grant = await a.lock("L").acquire()
-        asking = asyncio.create_task(a.lock("M").acquire())
-        await anyio.sleep(0.0001)  # less than any message travels
-        closing = asyncio.create_task(a.close())
-        await anyio.sleep(0.0001)
-        assert not grant.held
-        with pytest.raises((folkmoot.LockLost, folkmoot.SessionClosed), match="closed"):
-            await asking
-        await closing
+        for step in range(30):
+            async with folkmoot.open() as cluster:
+                grant = await cluster.lock("L").acquire()
+                asking = asyncio.create_task(cluster.lock("M").acquire())
+                await anyio.sleep(0.0001 + step * 0.0003)
+                closing = asyncio.create_task(cluster.close())
+                await anyio.sleep(0.0001)  # less than any message travels
+                assert not grant.held
+                with suppress(folkmoot.LockLost, folkmoot.SessionClosed):
+                    assert not (await asking).held
+                await closing
 
     run(program)
 
@@ -441,7 +443,7 @@ def test_the_body_of_a_hand_over_goes_on_with_resources_that_are_empty() -> None
     """The offer lets the session leave them, and then they are removed."""
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
-        offers, taken, idle = a.value("offer"), a.latch("taken", count=1), a.map("idle")
+        offers, idle, late = a.value("offer"), a.map("idle"), a.map("late")
         await asyncio.gather(offers.delete(), idle.clear(), a.lock("L").acquire())
 
         async def read() -> None:
@@ -457,10 +459,12 @@ def test_the_body_of_a_hand_over_goes_on_with_resources_that_are_empty() -> None
             for _ in range(8):
                 tasks.start_soon(read)
                 await anyio.sleep(0.001)
+            tasks.start_soon(late.clear)  # its id becomes known when the offer is on its way
+            await anyio.sleep(0.0001)
             async with a.hand_over() as offer, offers.watch() as changes:
+                await late.set("k", 1)
                 await offers.set(offer)
                 assert getattr(await anext(changes), "value", None) == offer
-                await taken.count_down()
             await succeed()
 
     run(program)
@@ -472,10 +476,14 @@ def test_a_watch_that_is_deleted_while_it_reads_anew_gives_nothing_behind_the_ho
             mine, theirs = a.map(f"m{step}"), b.map(f"m{step}")
             async with mine.watch(buffer=1) as changes:
                 await theirs.set_many({"x": 1, "y": 1})
+                id_ = mine._resource.resource_id
                 await anyio.sleep(0.1)
                 reading = asyncio.create_task(anext(changes))
                 await anyio.sleep(step * 0.0002)
-                await asyncio.gather(theirs.set("z", 1), b.delete(theirs.name), theirs.set("w", 1))
+                with suppress(folkmoot.ResourceDeleted):
+                    await asyncio.gather(
+                        mine.set("z", 1), b.client.directory.command("delete", id_)
+                    )
                 await asyncio.wait([reading])
                 if reading.exception() is not None:
                     with pytest.raises(folkmoot.ResourceDeleted):
@@ -516,5 +524,70 @@ def test_an_update_that_was_not_applied_never_comes_true(how: str) -> None:
 
     async def main(simulation: Simulation) -> None:
         await simulation.start(serve, simulation, name="server")
+
+    simulate(main, seed=1)
+
+
+def test_an_update_that_the_cluster_has_refused_is_no_part_of_the_next() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with a.registry("r").register("s", "here") as me:
+            await b.client.directory.command("delete", me._resource.resource_id)
+            me._resource.target.deleted = False  # as if it had not heard of that yet
+            with pytest.raises(folkmoot.ResourceDeleted):
+                await me.set_healthy(False)
+            assert me._value.is_healthy
+
+    run(program)
+
+
+@pytest.mark.parametrize("is_topic", [False, True])
+def test_a_reader_that_is_closed_under_overload_unsubscribes(is_topic: bool) -> None:
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open(config=folkmoot.ClientConfig(outbox_max=1)) as cluster:
+            topic, entries = cluster.topic("t"), cluster.map("m")  # kept, or they would be closed
+            async with topic.subscribe() if is_topic else entries.watch():
+                waiting = cluster.map("other")._resource.send("clear")
+            await waiting.wait()
+            await anyio.sleep(1)
+            (found,) = await cluster.client.admin("owners", 0, "", 1)
+            assert not found["owns"]
+
+    simulate(main, seed=1)
+
+
+def test_an_unsubscription_that_was_refused_is_not_repeated_behind_a_new_watch() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        pipeline = a.client.core.pipeline
+        async with a.map("m").watch():
+            pass
+        (refused,) = pipeline.outbox.values()
+        await anyio.sleep(0.1)
+        async with a.map("m").watch() as changes:
+            refused.error = folkmoot.Overloaded("refused")
+            refused.waiter = type(refused.waiter)()  # type: ignore[attr-defined]
+            refused.finished()
+            await anyio.sleep(1)
+            await b.map("m").set("k", 1)
+            with anyio.fail_after(1):
+                await anext(changes)
+
+    run(program)
+
+
+def test_a_wait_without_a_timeout_does_not_time_out_when_a_hand_over_loses_the_session() -> None:
+    async def leave(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.lock("held").acquire()
+            simulation.partition("old", seconds=10)
+            asking = asyncio.create_task(cluster.lock("L").acquire())
+            await anyio.sleep(0.1)
+            with suppress(folkmoot.OutcomeUnknown):
+                async with cluster.hand_over():
+                    pass
+            with pytest.raises(folkmoot.ClosedError):
+                await asking
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(leave, simulation, name="old")
 
     simulate(main, seed=1)

@@ -17,6 +17,7 @@ import anyio
 import attrs
 
 import folkmoot
+from folkmoot.primitives.list import Inserted
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES
 from tests.programs.world import LOSSES, WHOLE, Turn
 
@@ -273,6 +274,44 @@ async def write_map(turn: Turn) -> None:
         await call(timeout=turn.timeout())
 
 
+async def write_tree(turn: Turn) -> None:
+    proxy, parent = turn.proxy("tree"), "/" + turn.random.choice("ab")
+    if turn.chance(0.7):
+        path = f"{parent}/{turn.random.choice('ab')}"
+        await proxy.create(path, turn.world.number(), parents=True, timeout=turn.timeout())
+    else:
+        await proxy.delete(parent, recursive=True, timeout=turn.timeout())
+    paths = {path for path, _ in await proxy.items()}
+    turn.demand(all(path[:2] in paths for path in paths), f"a node has no parent: {paths}")
+
+
+async def write_list(turn: Turn) -> None:
+    proxy, value = turn.proxy("list"), {"number": turn.world.number()}
+    await proxy.insert(turn.random.randrange(3), value, timeout=turn.timeout())
+    if turn.chance():
+        is_removed = await proxy.remove(value, timeout=turn.timeout())
+        turn.demand(is_removed or turn.plan.has("delete"), f"{value} was not in the list")
+
+
+async def follow_list(turn: Turn) -> None:
+    proxy, copy = turn.proxy("list"), list[Any]([None])
+    async with proxy.watch(initial=True, buffer=turn.buffer()) as changes:
+
+        async def take_one() -> None:
+            change = await anext(changes)
+            if isinstance(change, folkmoot.Resync):
+                copy[:] = change.snapshot
+            elif isinstance(change, Inserted):
+                copy[change.at : change.at] = change.values
+            else:
+                turn.demand(copy.pop(change.at) == change.old, f"{change} does not fit {copy}")
+
+        async def is_level() -> bool:
+            return bool(copy == await proxy.all())
+
+        await read_until(turn, take_one, is_level, "a copy of the list stays behind")
+
+
 async def modify(turn: Turn) -> None:
     turn.world.counts["increments begun"] += 1
     try:
@@ -478,6 +517,8 @@ USES = {
         Use(barrier, audit=audit_barrier),
         Use(modify, audit=audit_modify),
         Use(write_map, partial(follow, "map", "items")),
+        Use(write_tree, partial(follow, "tree", "items")),
+        Use(write_list, follow_list),
         Use(join, partial(follow, "group", "members")),
         Use(register, stay_registered),
         Use(publish, subscribe, audit_topic),
