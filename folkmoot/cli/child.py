@@ -1,6 +1,7 @@
 """A command that runs only while a grant is held: one process group, ended with the grant.
 
-- It gets the terminal, if there is one, so that it can ask and Ctrl-C reaches it.
+- It has ended when its whole group has. What it leaves behind has some time, and is then ended.
+- It gets the terminal when it asks for it, and job control never stops us (`terminal.py`).
 - Signals that come to us are passed on to it. One that asks to end it has to obey in time: what it
   is guarded by is not ours alone.
 - When the grant is lost, SIGTERM goes to its whole group, and SIGKILL `grace_s` later.
@@ -11,20 +12,25 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import logging
 import os
 import shlex
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import anyio
-import anyio.to_thread
 
 from folkmoot.cli.exits import NotExecutable, NotFound
 from folkmoot.cli.running import TO_END, Signals
+from folkmoot.cli.terminal import Terminal
 
+logger = logging.getLogger("folkmoot")
+
+LOOK_S = 0.05
+"""So often a command is looked at; more often while it is young."""
 _PR_SET_PDEATHSIG = 1
 
 
@@ -44,19 +50,22 @@ async def run_guarded(
     *,
     grace_s: float,
     stop_timeout_s: float,
+    in_front: bool = True,
 ) -> int:
     """Run `command` to its end; return its exit code, 128 + n if signal n ended it.
 
     Cancelled, it first ends the command: SIGTERM to its group, SIGKILL after `grace_s`. A signal
-    that asks us to end is passed on, and the command has `stop_timeout_s` to obey.
+    that asks us to end is passed on, and the group has `stop_timeout_s` to obey. So long it also
+    has once the command's own process has ended. `in_front`: see `Terminal.share_with`.
     """
     before = signals.deliver
-    with _terminal_for_child() as hand_over, anyio.CancelScope() as patience:
+    with Terminal() as terminal:
         try:
             process = _start(command, variables)
         except OSError as error:
             raise NotExecutable(f"{command[0]}: {error.strerror}") from None
-        hand_over(process.pid)
+        terminal.share_with(process.pid, in_front=in_front)
+        patience = anyio.CancelScope()
 
         def deliver(number: int) -> None:
             _signal_group(process, number)
@@ -66,14 +75,20 @@ async def run_guarded(
 
         signals.deliver = deliver
         try:
-            await anyio.to_thread.run_sync(process.wait, abandon_on_cancel=True)
-        except BaseException:
-            with anyio.CancelScope(shield=True):
-                is_over = anyio.current_time() >= patience.deadline
-                await _end(process, 0.0 if is_over else grace_s)
-            raise
+            with patience:
+                await _wait(process, terminal)
+                if terminal.is_given and _exit_code(process) == 128 + signal.SIGINT:
+                    signals.told_to_end = True  # Ctrl-C, which has reached only the command
+                if not await _group_ends(process, stop_timeout_s):
+                    logger.warning("%s has left processes behind: they are ended", command[0])
         finally:
+            with anyio.CancelScope(shield=True):
+                await _end(process, 0.0 if patience.cancel_called else grace_s)
             signals.deliver = before
+    return _exit_code(process)
+
+
+def _exit_code(process: subprocess.Popen[bytes]) -> int:
     status = process.returncode
     assert status is not None, "the command has ended"
     return status if status >= 0 else 128 - status
@@ -97,23 +112,57 @@ def _die_with_parent() -> Callable[[], object]:
 
 
 def _signal_group(process: subprocess.Popen[bytes], number: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
+    try:
         os.killpg(process.pid, number)
+    except ProcessLookupError:
+        pass
+    except PermissionError:
+        if process.poll() is None:
+            raise
+        logger.warning("what the command has left behind is another user's, and cannot be ended")
+
+
+async def _wait(process: subprocess.Popen[bytes], terminal: Terminal) -> None:
+    """Wait for the command's own process. Not by `Popen.wait`, which does not tell of a stop."""
+    pause_s, wants_terminal = 0.001, False
+    while True:
+        pid, status = os.waitpid(process.pid, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
+        if pid and not os.WIFSTOPPED(status):
+            process.returncode = os.waitstatus_to_exitcode(status)
+            return
+        if pid and os.WSTOPSIG(status) in (signal.SIGTTIN, signal.SIGTTOU):
+            wants_terminal = not terminal.give()
+            if wants_terminal:
+                logger.warning("the command waits for the terminal, and holds on meanwhile: `fg`")
+        elif wants_terminal:
+            wants_terminal = not terminal.give()
+        await anyio.sleep(pause_s)
+        pause_s = min(pause_s * 1.5, LOOK_S)
 
 
 async def _end(process: subprocess.Popen[bytes], grace_s: float) -> None:
     """SIGTERM (and SIGCONT, for a stopped one cannot obey), wait, SIGKILL: to the whole group."""
-    _signal_group(process, signal.SIGTERM)
-    _signal_group(process, signal.SIGCONT)
-    with anyio.move_on_after(grace_s):
-        while _group_alive(process):  # noqa: ASYNC110 - a process group has no event
-            await anyio.sleep(0.01)
-    _signal_group(process, signal.SIGKILL)
+    if _group_alive(process):
+        _signal_group(process, signal.SIGTERM)
+        _signal_group(process, signal.SIGCONT)
+        if not await _group_ends(process, grace_s):
+            _signal_group(process, signal.SIGKILL)
     process.wait()
 
 
+async def _group_ends(process: subprocess.Popen[bytes], within_s: float) -> bool:
+    with anyio.move_on_after(within_s):
+        while _group_alive(process):  # noqa: ASYNC110 - a process group has no event
+            await anyio.sleep(0.01)
+        return True
+    return False
+
+
 def _group_alive(process: subprocess.Popen[bytes]) -> bool:
-    process.poll()
+    if process.poll() is not None:
+        # The first process of a container inherits the orphans, which count until they are reaped.
+        with contextlib.suppress(ChildProcessError):
+            os.waitpid(-process.pid, os.WNOHANG)
     try:
         os.killpg(process.pid, 0)
     except ProcessLookupError:
@@ -121,35 +170,3 @@ def _group_alive(process: subprocess.Popen[bytes]) -> bool:
     except PermissionError:
         return True
     return True
-
-
-@contextlib.contextmanager
-def _terminal_for_child() -> Iterator[Callable[[int], None]]:
-    """Give the terminal to the child's process group for the block, and take it back after it.
-
-    Ctrl-Z is ignored meanwhile: a stopped command would go on holding what it cannot work with.
-    """
-    try:
-        ours = os.tcgetpgrp(0) == os.getpgrp()
-    except OSError:
-        ours = False
-    if not ours:
-        yield lambda pid: None
-        return
-
-    def hand_over(pid: int) -> None:
-        with contextlib.suppress(OSError):
-            os.tcsetpgrp(0, pid)
-            os.killpg(pid, signal.SIGCONT)  # it may have read too early and been stopped for it
-
-    before = [
-        (number, signal.signal(number, signal.SIG_IGN))
-        for number in (signal.SIGTSTP, signal.SIGTTOU)
-    ]
-    try:
-        yield hand_over
-    finally:
-        with contextlib.suppress(OSError):
-            os.tcsetpgrp(0, os.getpgrp())
-        for number, handler in before:
-            signal.signal(number, handler)

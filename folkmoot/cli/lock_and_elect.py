@@ -15,6 +15,7 @@ import click
 
 from folkmoot.cli.argument_types import NAME, SECONDS, Number
 from folkmoot.cli.options import URL_VARIABLE, GuardCommand, Options
+from folkmoot.core.errors import PASSING, LeadershipLost, SessionExpired
 
 if TYPE_CHECKING:
     from folkmoot.cli.running import Signals
@@ -28,6 +29,7 @@ GRACE_SHARE_MAX = 0.4
 """The grace may take no more of the session's timeout than this."""
 CONNECT_S = 2.0
 """So long a server may take to answer, even where --timeout is less: 0 asks whether it is free."""
+RETRY_S = 1.0
 
 _seconds = SECONDS
 command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -192,8 +194,6 @@ def elect(
     times = Times(session_timeout, grace, stop_timeout)
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
-        from folkmoot.core.errors import LeadershipLost, SessionExpired
-
         while True:
             try:
                 async with cluster.election(name).lead(value=value, timeout=wait) as term:
@@ -202,16 +202,24 @@ def elect(
                 if once or signals.told_to_end:
                     raise
                 options.notice(f"{lost}; running again when elected again")
-            except SessionExpired as error:  # while it waited
+            except PASSING as error:  # while it waited
                 if wait is not None:
                     raise
-                options.notice(f"{error}; waiting again")
+                await wait_again(options, error)
 
     return run_under(options, command, times, guarded, wait)
 
 
 Run = Callable[[dict[str, str]], Awaitable[int]]
 """Runs the command, with these variables in its environment, to its end."""
+
+
+async def wait_again(options: Options, error: Exception) -> None:
+    """Tell of an error that passes, and pause."""
+    import anyio
+
+    options.notice(f"{error}; waiting again")
+    await anyio.sleep(RETRY_S)
 
 
 def _while_held(
@@ -223,8 +231,6 @@ def _while_held(
     """Return what runs a command under what `hold` returns; lost while it waits, it waits again."""
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
-        from folkmoot.core.errors import SessionExpired
-
         while True:
             try:
                 async with hold(cluster) as held:
@@ -271,8 +277,13 @@ def run_under(
     times: Times,
     guarded: Callable[[Cluster, Run, Signals], Awaitable[int]],
     wait_s: float | None,
+    *,
+    in_front: bool = True,
 ) -> int:
-    """Connect, and have `guarded` run the command under what it obtains."""
+    """Connect, and have `guarded` run the command under what it obtains.
+
+    Not `in_front`, the command has the terminal only once it asks for it: Ctrl-C is for us.
+    """
     from folkmoot.cli import child, running
     from folkmoot.cli.connect import connected
 
@@ -287,6 +298,7 @@ def run_under(
                 signals,
                 grace_s=times.grace_s,
                 stop_timeout_s=times.stop_timeout_s,
+                in_front=in_front,
             )
 
         within_s = None if wait_s is None else max(wait_s, CONNECT_S)

@@ -43,13 +43,20 @@ class TypedValues:
     """That value, where there is one that says of which kind it is: it decides, not the others."""
 
     @classmethod
-    def like(cls, where: str, samples: Iterable[bytes]) -> TypedValues:
-        """Find out from some of them. A few that were written differently do not count."""
+    def like(cls, where: str, samples: Iterable[bytes], said: Codec | None = None) -> TypedValues:
+        """Find out from some of them. A few that were written differently do not count.
+
+        It is a guess, unless the codec is `said`: 5 in JSON is the same byte as 53 in msgpack.
+        """
         found = list(samples)
+        if said == "bytes":
+            return cls(where, said, tuple(found))
         read = {
             codec: [value for data in found if (value := decode(data)) is not _NONE]
             for codec, decode in _DECODERS.items()
         }
+        if said:
+            return cls(where, said, tuple(read[said]))
         codec = max(read, key=lambda one: len(read[one]))  # the first of those that read as many
         if found and 2 * len(read[codec]) < len(found):
             return cls(where, "bytes", tuple(found))
@@ -72,6 +79,13 @@ class TypedValues:
             if (value := _DECODERS[codec](data)) is not _NONE:
                 return value
         return data
+
+    def decode(self, data: bytes) -> object:
+        """Return a value as it is to be acted on: by this codec alone. Raises ValueError."""
+        value = data if self.codec == "bytes" else _DECODERS[self.codec](data)
+        if value is _NONE:
+            raise ValueError(f"it is no {self.codec}: say with --codec how it is written")
+        return value
 
     def parse(self, data: bytes, type: Type | None) -> object:
         """Return what is meant by VALUE: what `type` says, or the like of what is there.

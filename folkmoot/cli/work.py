@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -21,16 +22,31 @@ from folkmoot.cli.lock_and_elect import (
     session_option,
     stop_option,
     timeout_option,
+    wait_again,
 )
 from folkmoot.cli.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
 from folkmoot.cli.resources import tell_if_absent
-from folkmoot.core.errors import PermissionDenied
+from folkmoot.core.errors import (
+    PASSING,
+    OperationTimeout,
+    PermissionDenied,
+    SessionExpired,
+    TaskLost,
+    TaskTimeout,
+    UsageError,
+)
 
 if TYPE_CHECKING:
     from folkmoot.cli.running import Signals
-    from folkmoot.cli.values import Type
+    from folkmoot.cli.values import Codec, Type, TypedValues
     from folkmoot.cluster import Cluster
     from folkmoot.primitives.queue import Queue, QueueItem, Task
+
+codec_option = click.option(
+    "--codec",
+    type=click.Choice(["msgpack", "json", "bytes"]),
+    help="How the items are written: the programs' `codec=`.",
+)
 
 
 @click.group(cls=CliGroup)
@@ -40,6 +56,7 @@ def queue() -> None:
 
 @queue.command(cls=DataCommand)
 @type_option
+@codec_option
 @click.option("--priority", type=int, default=0, metavar="N", help="Higher ones come first.")
 @click.option("--delay", type=SECONDS, metavar="SECONDS", help="Not before so long.")
 @click.option("--key", default="", metavar="TEXT", help="One after the other with the same.")
@@ -49,6 +66,7 @@ def queue() -> None:
 def put(
     options: Options,
     type_: Type | None,
+    codec: Codec | None,
     priority: int,
     delay: float | None,
     key: str,
@@ -61,15 +79,11 @@ def put(
     are objects (typed as JSON), and text in an empty queue. --type says what it is.
     """
     from folkmoot.cli.connect import with_cluster
-    from folkmoot.cli.values import SAMPLES, TypedValues
 
     typed = value_of(value)
 
     async def use(cluster: Cluster) -> int:
-        there = []
-        with suppress(PermissionDenied):  # it may have the right to publish only
-            there = await cluster.queue(name, codec="bytes").next(SAMPLES, timeout=options.timeout)
-        values = TypedValues.like(f"queue {name!r}", [one.value for one in there])
+        values = await _values_of(cluster, options, name, codec)
         content = values.parse(typed, type_)
         target: Queue[Any] = cluster.queue(name, codec=values.codec)
         item = await target.put(
@@ -84,7 +98,20 @@ def put(
     return with_cluster(options, use)
 
 
+async def _values_of(
+    cluster: Cluster, options: Options, name: str, codec: Codec | None
+) -> TypedValues:
+    """Look at the items that wait, to learn how they are written."""
+    from folkmoot.cli.values import SAMPLES, TypedValues
+
+    there = []
+    with suppress(PermissionDenied):  # it may have the right to publish only
+        there = await cluster.queue(name, codec="bytes").next(SAMPLES, timeout=options.timeout)
+    return TypedValues.like(f"queue {name!r}", [one.value for one in there], codec)
+
+
 @queue.command(cls=GuardCommand)
+@codec_option
 @click.option("--once", is_flag=True, help="End after one item, with the command's exit code.")
 @click.option(
     "--retry-delay",
@@ -102,6 +129,7 @@ def put(
 @click.pass_obj
 def work(
     options: Options,
+    codec: Codec | None,
     once: bool,
     retry_delay: float,
     wait: float | None,
@@ -118,30 +146,29 @@ def work(
 
     The command finds the item in FOLKMOOT_VALUE: a text as it is, anything else as JSON. It is done
     when the command exits with 0; else it is delivered again, to this worker or another one. With
-    --timeout it ends when nothing has come for so long.
+    --timeout it ends when nothing has come for so long. Items are read as msgpack, which programs
+    write by default, unless --codec says otherwise.
     """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
         from folkmoot.cli.exits import NotExecutable
-        from folkmoot.core.errors import SessionExpired, TaskLost, TaskTimeout
 
         items = cluster.queue(name, codec="bytes", retry_delay=retry_delay)
+        if codec is None:
+            await _check_is_msgpack(cluster, options, name)
         code = int(ExitCode.OK)
         while not signals.told_to_end:
             try:
-                task = await items.obtain(timeout=wait)
+                task = await _next_task(items, options, wait)
             except TaskTimeout:
                 if once:
                     raise
                 return ExitCode.OK
-            except SessionExpired as error:  # while it waited
-                options.notice(f"{error}; waiting again")
-                continue
             try:
                 async with task:
                     try:
-                        code = await run({"FOLKMOOT_QUEUE": name, **_variables(task)})
-                    except (NotExecutable, ValueError) as error:  # too long, or a zero byte in it
+                        code = await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
+                    except (NotExecutable, ValueError) as error:  # unreadable, too long, a 0 byte
                         code = ExitCode.NOT_EXECUTABLE
                         options.notice(f"item {task.id} cannot be handed over: {error}")
                     if code and not signals.told_to_end:
@@ -159,14 +186,42 @@ def work(
                 options.notice(f"item {task.id} failed with exit code {code}")
         return code
 
-    return run_under(options, command, Times(session_timeout, grace, stop_timeout), guarded, wait)
+    times = Times(session_timeout, grace, stop_timeout)
+    return run_under(options, command, times, guarded, wait, in_front=False)
 
 
-def _variables(task: Task[bytes]) -> dict[str, str]:
+async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> None:
+    """Refuse to begin where items would be misread, as far as those that wait show it."""
+    with suppress(*PASSING, OperationTimeout):
+        found = (await _values_of(cluster, options, name, None)).codec
+        if found != "msgpack":
+            raise UsageError(
+                f"the items of queue {name!r} look like {found}: say how they are written, "
+                f"as with --codec {found}"
+            )
+
+
+async def _next_task(items: Queue[bytes], options: Options, wait: float | None) -> Task[bytes]:
+    """Wait for an item. TaskTimeout says that the cluster has none, not that it is out of reach."""
+    while True:
+        try:
+            if wait != 0:
+                with suppress(TaskTimeout):
+                    return await items.obtain(timeout=wait)
+            return await items.obtain(timeout=0)  # a question: without an answer, Unavailable
+        except PASSING as error:
+            if wait is not None and not isinstance(error, SessionExpired):
+                raise
+            await wait_again(options, error)
+
+
+def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
     from folkmoot.cli.output import to_json
     from folkmoot.cli.values import TypedValues
 
-    value = TypedValues.like("", [task.value]).read(task.value)
+    value = TypedValues("", codec or "msgpack").decode(task.value)
+    if codec == "bytes":
+        value = os.fsdecode(task.value)
     text = value if isinstance(value, str) else to_json(value)
     return {
         "FOLKMOOT_VALUE": text,
@@ -176,21 +231,30 @@ def _variables(task: Task[bytes]) -> dict[str, str]:
 
 
 @queue.command("next", cls=CliCommand)
+@codec_option
 @click.option("-n", "count", type=click.IntRange(1, 1000), default=20, help="[default 20]")
 @click.argument("name", type=NAME)
 @click.pass_obj
-def next_(options: Options, count: int, name: str) -> int:
+def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
     """List the items that are delivered next, in order. They stay where they are."""
-    return _list(options, name, lambda items: items.next(count, timeout=options.timeout))
+    return _list(options, name, codec, lambda items: items.next(count, timeout=options.timeout))
 
 
 @queue.command(cls=CliCommand)
+@codec_option
 @click.option("--retry", is_flag=True, help="Put them into the queue again.")
 @click.option("--discard", is_flag=True, help="Forget them.")
 @click.argument("name", type=NAME)
 @click.argument("ids", type=int, nargs=-1, metavar="[ID...]")
 @click.pass_obj
-def dead(options: Options, retry: bool, discard: bool, name: str, ids: tuple[int, ...]) -> int:
+def dead(
+    options: Options,
+    codec: Codec | None,
+    retry: bool,
+    discard: bool,
+    name: str,
+    ids: tuple[int, ...],
+) -> int:
     """List the items that have failed for good: all, or those with these ids.
 
     \b
@@ -213,12 +277,13 @@ def dead(options: Options, retry: bool, discard: bool, name: str, ids: tuple[int
                 await items.discard(one, timeout=options.timeout)
         return found
 
-    return _list(options, name, use)
+    return _list(options, name, codec, use)
 
 
 def _list(
     options: Options,
     name: str,
+    codec: Codec | None,
     items_of: Callable[[Queue[bytes]], Awaitable[list[QueueItem[bytes]]]],
 ) -> int:
     import attrs
@@ -228,7 +293,7 @@ def _list(
 
     async def use(cluster: Cluster) -> int:
         found = await items_of(cluster.queue(name, codec="bytes"))
-        values = TypedValues.like(f"queue {name!r}", [one.value for one in found])
+        values = TypedValues.like(f"queue {name!r}", [one.value for one in found], codec)
         rows = [{**attrs.asdict(one), "value": values.read(one.value)} for one in found]
         columns = {"id": "id", "value": "value", "attempts": "attempts", "reason": "reason"}
         options.out.table(rows, columns, right=["id", "attempts"], empty="There are none.")
@@ -293,7 +358,7 @@ def cron(
         return ExitCode.OK
 
     times = Times(session_timeout, grace, stop_timeout)
-    return run_under(options, tuple(rest), times, guarded, None)
+    return run_under(options, tuple(rest), times, guarded, None, in_front=False)
 
 
 @click.command(cls=CliCommand)
@@ -335,7 +400,6 @@ def latch(options: Options, limit: float | None, name: str, action: str, number:
     folkmoot latch ready wait && ./go.sh
     """
     from folkmoot.cli.connect import with_cluster
-    from folkmoot.core.errors import OperationTimeout
 
     if (action == "set") != (number is not None) and action != "down":
         raise click.UsageError(f"{action} {'needs a' if action == 'set' else 'takes no'} number")

@@ -385,6 +385,10 @@ class DirectoryLocked(StorageError):
     code = "directory_locked"
 
 
+PASSING = (SessionExpired, OutcomeUnknown, Unavailable, StorageFull)
+"""What the cluster gets over. Whatever runs for ever (`run`, a worker) pauses, and asks again."""
+
+
 def _tree(root: type[FolkmootError]) -> list[type[FolkmootError]]:
     return [root] + [found for child in root.__subclasses__() for found in _tree(child)]
 

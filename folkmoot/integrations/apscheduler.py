@@ -14,18 +14,26 @@ last is in the cluster, written under the leader's fencing token BEFORE the job 
 from __future__ import annotations
 
 import hashlib
+import logging
 import math
 import re
 import threading
+import time
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import folkmoot.sync
-from folkmoot.core.errors import ClosedError, NotHeld
+from folkmoot.core.errors import PASSING, ClosedError, FolkmootError, NotHeld
+
+logger = logging.getLogger("folkmoot.apscheduler")
 
 LOOK_S = 0.5
 """So often a scheduler is looked at: once it is shut down, another process leads."""
+RETRY_S = 1.0
+"""Pause before the cluster is asked again for what it could not do."""
 KEPT_S = 400 * 24 * 3600.0
 """So long the last run is known of a job that may be late without a limit: a yearly one, too."""
 CLOCKS_S = 3600.0
@@ -41,9 +49,7 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     is not stopped: where that matters, it takes a lock of its own, and passes on its fencing token.
     """
     runs = _Runs(cluster.map(f"{name}/runs", float))
-    # APScheduler's events come after a job was begun: there is no public way to come before.
-    lookup = scheduler._lookup_executor  # noqa: SLF001
-    scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
+    _come_before_jobs(scheduler, runs)
     scheduler.start(paused=True)
 
     def lead(term: folkmoot.sync.Term[Any]) -> None:
@@ -59,9 +65,37 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
 
     def campaign() -> None:
         with suppress(ClosedError):
-            cluster.election(name).run(lead)  # until `lead` returns: the scheduler was shut down
+            while scheduler.running:
+                try:
+                    cluster.election(name).run(lead)  # until the scheduler was shut down
+                except PASSING:  # from `take_over`
+                    time.sleep(RETRY_S)
 
     threading.Thread(target=campaign, name=f"folkmoot {name}", daemon=True).start()
+
+
+def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:
+    """Have each job claimed as the scheduler takes it from its store.
+
+    APScheduler's events come after a job was begun: there is no public way to come before. And it
+    counts a run as made, or deletes the job, whatever its executor raises. So a job that cannot be
+    claimed is kept from it, and stays due.
+    """
+    process_jobs, lookup = scheduler._process_jobs, scheduler._lookup_executor  # noqa: SLF001
+
+    def due_jobs(store: Any, now: datetime) -> Iterator[Any]:
+        return runs.claim_each(type(store).get_due_jobs(store, now), now)
+
+    def process_claimed_jobs() -> float | None:
+        with scheduler._jobstores_lock:  # noqa: SLF001
+            for store in scheduler._jobstores.values():  # noqa: SLF001
+                store.get_due_jobs = partial(due_jobs, store)
+        runs.was_refused = False
+        wait_s: float | None = process_jobs()
+        return RETRY_S if runs.was_refused else wait_s
+
+    scheduler._process_jobs = process_claimed_jobs  # noqa: SLF001
+    scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
 
 
 class _Runs:
@@ -71,15 +105,30 @@ class _Runs:
         self._last = last
         self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
         """With what the leaders before it wrote. Not this one: two jobs may have one key."""
+        self.claimed: list[datetime] = []
+        """The times of the job that `claim_each` has yielded last."""
+        self.was_refused = False
 
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
         self._reign = term, dict(self._last.items())
 
-    def claim(self, job: Any, times: list[datetime]) -> list[datetime]:
+    def claim_each(self, jobs: list[Any], now: datetime) -> Iterator[Any]:
+        """Yield the jobs, each claimed just before, up to the first that cannot be."""
+        for job in jobs:
+            times = job._get_run_times(now)  # noqa: SLF001
+            try:
+                self.claimed = self._claim(job, times[-1:] if job.coalesce else times)
+            except FolkmootError as error:
+                logger.warning("job %s is not begun now, and stays due: %s", job, error)
+                self.was_refused = True
+                return
+            yield job
+
+    def _claim(self, job: Any, times: list[datetime]) -> list[datetime]:
         """Return the times for which nobody has run a job, and note that this process does.
 
-        Raises, and APScheduler logs it, where this process does not lead.
+        Raises where this process does not lead.
         """
         if self._reign is None:
             raise NotHeld("this scheduler was resumed, and its process does not lead")
@@ -105,8 +154,8 @@ class _Executor:
 
     def submit_job(self, job: Any, run_times: list[datetime]) -> None:
         """Begin a job, unless another process has."""
-        if times := self._runs.claim(job, run_times):
-            self._executor.submit_job(job, times)
+        if self._runs.claimed:
+            self._executor.submit_job(job, self._runs.claimed)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._executor, name)

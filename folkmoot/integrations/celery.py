@@ -81,8 +81,10 @@ class Scheduler(beat.Scheduler):
         for name, entry in self.schedule.items():
             zone = entry.default_now().tzinfo
             sent_at = sent.pop(name, None)
-            first = self._first.get(name, entry.last_run_at)  # it was never sent, whatever it says
-            entry.last_run_at = first if sent_at is None else datetime.fromtimestamp(sent_at, zone)
+            if sent_at is None:  # it was never sent, whatever it says
+                sent_at = self._first.get(name, entry.last_run_at).timestamp()
+                self._runs.set(name, sent_at, fence=term)  # or each restart would count anew
+            entry.last_run_at = datetime.fromtimestamp(sent_at, zone)
         for name in sent:  # not in the schedule any more: should it come back, it is a new one
             self._runs.delete(name, fence=term)
         self._heap = None  # is made anew

@@ -118,6 +118,11 @@ class Subscription(Generic[M]):
             return False
         return self._buffer[-1][0] > self.position
 
+    @property
+    def is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._waiter is None
+
     async def __aenter__(self) -> Self:
         if self._was_entered:
             raise UsageError(f"{self!r} was entered before: make a new one")

@@ -314,6 +314,11 @@ class Watch(Generic[C]):
         self._feed.leave(self._number, self._resource, is_subscribed=self._end is None)
         self._wake()
 
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._waiter is None
+
     def __aiter__(self) -> Self:
         return self
 

@@ -28,13 +28,13 @@ import attrs
 
 from folkmoot.core.client.resource import Operation
 from folkmoot.core.errors import (
+    PASSING,
     ElectionTimeout,
     FolkmootError,
     LeadershipLost,
     NotHeld,
     OutcomeUnknown,
     SessionExpired,
-    Unavailable,
     UsageError,
 )
 from folkmoot.core.types import Duration, integer
@@ -274,8 +274,9 @@ class Election(Proxy, Generic[V]):
         """Campaign for ever, and call `function(term)` whenever elected; return what it returns.
 
         Deposed, the call is cancelled, and the campaign goes on at the end of the queue: also after
-        `resign`, an eviction, and the loss of a session. What the function raises ends it, unless
-        that is the loss of the leadership or of what was going on at that moment.
+        `resign`, an eviction, the loss of a session, an outage and a full disk. What the function
+        raises ends it, unless that is the loss of the leadership or of what was going on at that
+        moment.
         """
         check_function(function)
         while True:
@@ -289,7 +290,7 @@ class Election(Proxy, Generic[V]):
                 if term.is_over_by(error) and _is_of_the_loss(error.__cause__):
                     continue
                 raise
-            except Unavailable:
+            except PASSING:
                 if term is not None:
                     raise
             await anyio.sleep(_RETRY_S)

@@ -22,14 +22,13 @@ import anyio
 import attrs
 
 from folkmoot.core.errors import (
+    PASSING,
     FolkmootError,
     LimitExceeded,
     OperationTimeout,
     OutcomeUnknown,
-    SessionExpired,
     TaskLost,
     TaskTimeout,
-    Unavailable,
     UsageError,
     WouldBlock,
     text_of,
@@ -71,7 +70,7 @@ RETRY_DELAY_MAX_S = 3600.0
 REASON_BYTES = 200
 RETRY_S = 0.5
 """Pause before an item is asked for again that could not be."""
-_PASSING = (SessionExpired, OutcomeUnknown, Unavailable, LimitExceeded, TaskLost, TaskTimeout)
+_PASSING = (*PASSING, LimitExceeded, TaskLost, TaskTimeout)
 """Why no item comes now, though one may later."""
 LOAD_S = 1.0
 """So long a large value may take beyond the caller's timeout."""
@@ -276,7 +275,7 @@ class Queue(Proxy, Generic[V]):
         """Work for ever: call `function(task)` for one item after the other.
 
         What it raises lets the item fail, as under `take`, and is logged, or, with `ends_on_error`,
-        ends the work. A lost session and an outage only interrupt it.
+        ends the work. A lost session, an outage and a full disk only interrupt it.
         """
         check_function(function)
         while True:

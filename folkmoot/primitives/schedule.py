@@ -17,13 +17,10 @@ import anyio
 import attrs
 
 from folkmoot.core.errors import (
+    PASSING,
     ConditionFailed,
-    OutcomeUnknown,
-    SessionExpired,
-    StorageFull,
     TaskLost,
     TaskTimeout,
-    Unavailable,
     UsageError,
 )
 from folkmoot.core.usage_hints import instead
@@ -37,8 +34,6 @@ if TYPE_CHECKING:
 
 LOOK_S = 30.0
 """So long it sleeps at a time: the clock may be set meanwhile."""
-_PASSING = (SessionExpired, OutcomeUnknown, Unavailable, StorageFull)
-"""Errors that do not end `run`."""
 RETRY_S = 1.0
 AHEAD_S = 60.0
 """A clock that is so far ahead is wrong."""
@@ -131,7 +126,7 @@ class Schedule(Held):
         due = when.last(when.now()) if catch_up and fired else 0.0
         if due <= fired:
             due = when.after(when.now())
-        with suppress(*_PASSING):  # it does nothing; a missing right shows now, and not at night
+        with suppress(*PASSING):  # it does nothing; a missing right shows now, and not at night
             await self._resource.command(ScheduleMachine.withdraw, 0)
         while True:
             while (rest := due - when.now()) > 0:  # noqa: ASYNC110 - there is nothing to wait for
@@ -142,7 +137,7 @@ class Schedule(Held):
                 pass  # the job before runs; or this process stood still as it was its turn
             except ConditionFailed as error:
                 self._warn_of_clock(error.data / 1000, when.now())
-            except _PASSING:
+            except PASSING:
                 await anyio.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:
@@ -183,7 +178,10 @@ class Schedule(Held):
         return self._occurrences
 
     async def _fired(self) -> float:
-        return (await self.describe()).fired
+        while True:
+            with suppress(*PASSING):
+                return (await self.describe()).fired
+            await anyio.sleep(RETRY_S)
 
     async def _fire(self, due: float, *, waits: bool) -> Firing:
         resource, holding = self._resource, Holding(self._resource, self._claims, self._words)

@@ -273,6 +273,11 @@ class Messages(Generic[V]):
         """End it; a task that waits in it finds it exhausted. Does not wait. Idempotent."""
         self._reader.close()
 
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._reader.is_asking
+
     def __aiter__(self) -> Self:
         return self
 
@@ -367,6 +372,11 @@ class Consumer(Generic[V]):
 
     async def __aexit__(self, *error: object) -> None:
         await self._leave()
+
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._held().end_now() is not None or self._reader.is_asking
 
     def __aiter__(self) -> Self:
         return self

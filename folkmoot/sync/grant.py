@@ -662,14 +662,14 @@ class Entered(Proxy[E]):
 
     def _take(self) -> Grant:
         """Return what the `with` that is being left has obtained, and forget it."""
-        caller, held = this_caller(), self._held
+        caller, held = this_caller(), self._held.copy()  # other threads change it
         mine = [one for one in held if one[0] is caller] or (held if len(held) == 1 else [])
         if not mine:
             raise UsageError(
                 f"{self!r} was entered by several threads, and is left in another: use its hold()"
             )
         entered = mine[-1]
-        held.remove(entered)
+        self._held.remove(entered)
         return entered[1]
 
 

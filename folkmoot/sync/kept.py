@@ -14,6 +14,7 @@ from folkmoot.primitives._watch import BUFFER_EVENTS, Resync
 from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.statement import watched
+from folkmoot.sync.thread import this_process
 
 K = TypeVar("K", bound=_kept.Kept[Any])
 V = TypeVar("V")
@@ -26,6 +27,7 @@ class Kept(Generic[K]):
     def __init__(self, cluster: ClusterBase, make: Callable[[], K]) -> None:
         self._cluster = cluster
         self._async = cluster.make(make)
+        self._process = this_process()
 
     @property
     def name(self) -> str:
@@ -43,7 +45,8 @@ class Kept(Generic[K]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._cluster.clean_up(lambda: self._async.__aexit__(None, None, None))
+        if self._process is this_process():  # a fork holds nothing of its parent's
+            self._cluster.clean_up(lambda: self._async.__aexit__(None, None, None))
 
     def __repr__(self) -> str:
         return repr(self._async)

@@ -15,6 +15,8 @@ from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
+import anyio
+
 from folkmoot.cluster import SURROUNDINGS
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
@@ -30,6 +32,9 @@ R = TypeVar("R")
 T = TypeVar("T")
 
 logger = logging.getLogger("folkmoot")
+
+ASKING_S = 1.0
+"""So long a reader with a shorter timeout waits for the answer to a question of its own."""
 
 
 class Session:
@@ -280,6 +285,7 @@ class Reader(Generic[A, T]):
         self._cluster = cluster
         self._run = cluster.run
         self._async = cluster.make(make)
+        self._process = thread.this_process()
         self._got: tuple[T] | None = None
         """What was read, until the thread has it: Ctrl-C must not lose it on the way."""
         self._is_entered = False
@@ -301,7 +307,8 @@ class Reader(Generic[A, T]):
     def close(self) -> None:
         """End it, from any thread; one that waits in it finds it exhausted. Idempotent."""
         reader: Any = self._async
-        self._cluster.clean_up(lambda: reader.__aexit__(None, None, None))
+        if self._process is thread.this_process():  # a fork holds nothing of its parent's
+            self._cluster.clean_up(lambda: reader.__aexit__(None, None, None))
 
     def __iter__(self) -> Self:
         return self
@@ -319,18 +326,23 @@ class Reader(Generic[A, T]):
     def get(self, *, timeout: Duration | None = None) -> T:
         """Return the next one, waiting for it, at most for `timeout`; then OperationTimeout.
 
-        Nothing is lost by that: the next read goes on where this one was. Raises ClosedError where
-        it was closed.
+        Nothing is lost by that: the next read goes on where this one was. A reader that has to
+        ask the cluster what is there waits for the answer, up to a second however short the
+        timeout. Raises ClosedError where it was closed.
         """
         timeout_s = None if timeout is None else seconds(timeout)
 
         async def read() -> None:
-            async with asyncio.timeout(timeout_s):
-                await self._read()
+            async with asyncio.timeout(None) as limit:
+                timer = asyncio.create_task(self._time_out(limit, timeout_s or 0))
+                try:
+                    await self._read()
+                finally:
+                    timer.cancel()
 
         if self._got is None:
             try:
-                self._run(read)
+                self._run(self._read if timeout_s is None else read)
             except StopAsyncIteration:
                 raise ClosedError(f"{self!r} was closed") from None
             except TimeoutError as error:
@@ -340,6 +352,15 @@ class Reader(Generic[A, T]):
         got, self._got = self._got, None
         assert got is not None, f"{self!r} has read nothing"
         return got[0]
+
+    async def _time_out(self, limit: asyncio.Timeout, timeout_s: float) -> None:
+        """End a read, but not amid its question: one that polls would never hear the answer."""
+        reader: Any = self._async
+        await asyncio.sleep(timeout_s)
+        with anyio.move_on_after(ASKING_S - timeout_s):
+            while reader._is_asking:  # noqa: ASYNC110, SLF001 - its other half
+                await asyncio.sleep(0.001)
+        limit.reschedule(0)
 
     async def _read(self) -> None:
         if not self._is_entered:

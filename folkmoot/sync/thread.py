@@ -563,7 +563,17 @@ def _end_with_multiprocessing() -> None:
         if f"{package}.util" in sys.modules:
             util: Any = import_module(f"{package}.util")  # another thread may still be loading it
             if hasattr(util, "Finalize"):
-                util.Finalize(None, _end_after_threads, exitpriority=0)
+                util.Finalize(None, _end_in_worker, (package,), exitpriority=0)
+
+
+def _end_in_worker(package: str) -> None:
+    """Other processes call this, too, from an `atexit` function which may come before those of the
+    application. They have `_end` in its own turn, and so does a worker that was spawned.
+    """
+    module: Any = sys.modules[package]
+    is_worker = module.current_process()._parent_pid is not None  # noqa: SLF001 - both have it
+    if is_worker and module.get_start_method(allow_none=True) != "spawn":
+        _end_after_threads()
 
 
 def _end_after_threads() -> None:

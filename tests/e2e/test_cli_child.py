@@ -186,3 +186,22 @@ async def test_when_we_are_killed_it_does_not_run_on_unguarded(tmp_path: Path) -
         guard.kill()
         guard.wait()
     await until(lambda: is_gone(pid))
+
+
+@pytest.mark.parametrize("ending", ["kill -TERM $PPID; wait", "exit 0"])
+async def test_nothing_of_its_group_outlives_it(tmp_path: Path, ending: str) -> None:
+    """Reproduces a job that ran on under another's lock, as the shell around it had ended."""
+    pid = tmp_path / "pid"
+    job = f"trap '' TERM; sleep 20 & echo $! > {pid}; trap - TERM"
+    signals = Signals(nobody)
+    async with anyio.create_task_group() as tasks:
+        await tasks.start(signals.run)
+        code = await run(f"{job}; {ending}", signals, grace_s=0.1, stop_timeout_s=0.3)
+        tasks.cancel_scope.cancel()
+    assert code == (0 if ending == "exit 0" else 143)
+    await until(lambda: is_gone(int(pid.read_text())))
+
+
+async def test_what_it_leaves_behind_has_time_to_finish(tmp_path: Path) -> None:
+    await run(f"(sleep 0.2; echo done > {tmp_path}/late) &")
+    assert (tmp_path / "late").read_text() == "done\n"

@@ -17,6 +17,7 @@ import attrs
 import pytest
 
 import folkmoot
+import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.processes import LocalCluster, local_cluster
@@ -329,6 +330,29 @@ def test_items_are_worked_on_by_commands(run: Run) -> None:
     assert run("queue", "dead", "q", "--retry").out.startswith(first)
     assert run("queue", "work", "q", "--once", "--", "true").code == 0
     assert run("queue", "work", "q", "--once", "--timeout", "0", "--", "true").code == 75
+
+
+@pytest.mark.parametrize(
+    ("codec", "values"), [("json", ["5", "12"]), ("bytes", ["a", "abc", "1.10"])]
+)
+def test_items_are_read_by_one_codec(
+    run: Run, cluster: LocalCluster, codec: Any, values: list[str]
+) -> None:
+    """Reproduces a worker that got 53 for 5, 97 for b"a", and 1.1 for b"1.10"."""
+    name = f"in {codec}"
+    with folkmoot.sync.open(cluster.url) as client:
+        for value in values:
+            client.queue(name, codec="bytes").put(value.encode())
+    work, echo = ("queue", "work", name, "--timeout", "0"), ("sh", "-c", "echo $FOLKMOOT_VALUE")
+    refused = run(*work, *echo)
+    assert (refused.code, refused.out) == (ExitCode.USAGE, "")
+    assert f"--codec {codec}" in refused.err
+    assert run(*work, "--codec", codec, *echo).out.split() == values
+    run("queue", "put", name, "50", "--codec", codec, *(["--type", "int"] * (codec == "json")))
+    assert run(*work, "--codec", codec, *echo).out == "50\n"
+    run("queue", "put", name, "1.10", "--codec", "bytes")
+    unread = run(*work, "--codec", "msgpack", "--once", *echo)
+    assert (unread.code, unread.out) == (ExitCode.NOT_EXECUTABLE, "")
 
 
 def test_a_command_runs_at_its_times(run: Run, start: Start) -> None:

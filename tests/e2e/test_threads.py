@@ -327,3 +327,35 @@ def test_a_child_of_multiprocessing_ends_after_its_threads(
     """
     assert output_of(text, url) == "1\n"
     cluster.lock("child's").acquire_nowait().release()
+
+
+def test_what_runs_at_exit_has_its_cluster_whatever_is_imported(url: str) -> None:
+    """Reproduces multiprocessing's own `atexit` function, which closed all sessions first."""
+    text = """
+        import atexit
+        atexit.register(lambda: print(cluster.counter("flushed").add(1)))
+        import multiprocessing.util
+        cluster.counter("flushed").add(1)
+    """
+    assert output_of(text, url) == "2\n"
+
+
+@pytest.mark.parametrize(
+    "entered",
+    [
+        "group('forked').join('me')",
+        "topic('forked').cursor('c')",
+        "topic('forked').subscribe()",
+        "map('forked map').watch()",
+        "hand_over()",
+        "transaction()",
+    ],
+)
+def test_a_fork_exits_from_within_its_parents_with(url: str, entered: str) -> None:
+    text = f"""
+        with cluster.{entered}:
+            if not os.fork():
+                sys.exit(0)
+            print(os.wait()[1])
+    """
+    assert output_of(text, url) == "0\n"

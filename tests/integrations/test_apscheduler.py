@@ -78,3 +78,30 @@ def test_the_next_leader_runs_what_was_missed_and_nothing_again(trigger: str) ->
             finally:
                 scheduler.shutdown()
         assert ran.empty()
+
+
+@pytest.mark.parametrize("fails", ["set", "items"])
+def test_a_job_that_could_not_be_claimed_stays_due(
+    monkeypatch: pytest.MonkeyPatch, fails: str
+) -> None:
+    """Reproduces a one-time job that was deleted in an outage, though nobody had begun it."""
+    works = getattr(folkmoot.sync.Map, fails)
+
+    def fail_once(*args: Any, **options: Any) -> None:
+        monkeypatch.setattr(folkmoot.sync.Map, fails, works)
+        raise folkmoot.Unavailable("for now")
+
+    monkeypatch.setattr(folkmoot.sync.Map, fails, fail_once)
+    ran: queue.Queue[str] = queue.Queue()
+    scheduler = BackgroundScheduler()
+    for name in "ab":
+        scheduler.add_job(ran.put, args=[name], id=name, misfire_grace_time=3600)
+    with folkmoot.sync.open("memory://") as cluster:
+        only_one(scheduler, cluster, "invoices")
+        try:
+            assert {ran.get(timeout=10), ran.get(timeout=10)} == {"a", "b"}
+        finally:
+            scheduler.pause()
+            scheduler.get_jobs()  # waits for the round, which a shutdown would disturb
+            scheduler.shutdown()
+    assert ran.empty()

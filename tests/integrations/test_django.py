@@ -10,7 +10,7 @@ import django
 import pytest
 from django.conf import settings
 from django.db import connection
-from django.db.transaction import atomic
+from django.db.transaction import atomic, on_commit
 
 import folkmoot
 from folkmoot.integrations import sql
@@ -78,3 +78,13 @@ def test_the_environment_names_another_cluster(table: str, monkeypatch: pytest.M
     assert cluster() is cluster()
     monkeypatch.delenv("FOLKMOOT_URL")
     assert "in memory" in repr(cluster())
+
+
+def test_the_hooks_of_a_commit_run_though_the_lock_was_lost(table: str) -> None:
+    """Reproduces LockLost from a transaction that was committed, and might be repeated."""
+    with transaction("hooked"):
+        pay(10)
+        on_commit(lambda: cluster().counter("mails").add(1))
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(cluster().lock("hooked").break_lock).result()
+    assert (balance(), cluster().counter("mails").get()) == (90, 1)

@@ -61,6 +61,11 @@ class StateChanges:
     async def __aexit__(self, *exc_info: object) -> None:
         self._observers.pop(self, None)
 
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return False
+
     def __aiter__(self) -> Self:
         return self
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cache
 
 import folkmoot.sync
@@ -49,18 +49,18 @@ def transaction(
 
     The table of `folkmoot.integrations.sql` has to be there. Raises as `hold` does, and
     Fenced: all is rolled back then. Raises RuntimeError in another transaction, which would end
-    after the lock.
+    after the lock. The hooks of `on_commit` run after the lock was given back.
     """
     from django.db import connections
-    from django.db.transaction import atomic
+    from django.db.transaction import atomic, on_commit
 
-    is_committed = False
-    try:
-        with cluster().lock(name).hold(timeout=timeout) as held:
-            with atomic(using, durable=True):
-                sql.fence(connections[using or "default"], name, held)
-                yield held
-            is_committed = True
-    except LockLost:
-        if not is_committed:  # else the next holder has found it done
-            raise
+    def give_back() -> None:
+        with suppress(LockLost):  # it is committed: the next holder has found it done
+            locked.close()
+
+    with ExitStack() as locked:
+        held = locked.enter_context(cluster().lock(name).hold(timeout=timeout))
+        with atomic(using, durable=True):
+            on_commit(give_back, using)  # the first hook: a loss must not interrupt the others
+            sql.fence(connections[using or "default"], name, held)
+            yield held
