@@ -82,7 +82,8 @@ class Scheduler(beat.Scheduler):
             zone = entry.default_now().tzinfo
             sent_at = sent.pop(name, None)
             if sent_at is None:  # it was never sent, whatever it says
-                sent_at = self._first.get(name, entry.last_run_at).timestamp()
+                first = self._first.get(name, entry.last_run_at) or entry.default_now()
+                sent_at = first.timestamp()
                 self._runs.set(name, sent_at, fence=term)  # or each restart would count anew
             entry.last_run_at = datetime.fromtimestamp(sent_at, zone)
         for name in sent:  # not in the schedule any more: should it come back, it is a new one

@@ -848,8 +848,9 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
         """Campaign for ever, and call `function(term)` whenever elected; return what it returns.
 
         Deposed, the call is told (see `term.lost`), and the campaign goes on at the end of the
-        queue: also after `resign`, an eviction, and the loss of a session. What the function raises
-        ends it, unless that is the loss of the leadership or of what was going on at that moment.
+        queue: also after `resign`, an eviction, the loss of a session, an outage and a full disk.
+        What the function raises ends it, unless that is the loss of the leadership or of what was
+        going on at that moment.
         """
         lead = call_under(self._cluster, function, Term)
         return self._run(lambda: self._async.run(lead, value=value, priority=priority))
@@ -1511,7 +1512,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         """Work for ever: call `function(task)` for one item after the other.
 
         What it raises lets the item fail, as under `take`, and is logged, or, with `ends_on_error`,
-        ends the work. A lost session and an outage only interrupt it.
+        ends the work. A lost session, an outage and a full disk only interrupt it.
         """
         job = call_under(self._cluster, function, Task)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))

@@ -7,7 +7,6 @@ from types import TracebackType
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.sync.proxy import ClusterBase
-from folkmoot.sync.thread import this_process
 
 
 @instead({"async with": "with cluster.hand_over() as offer:"})
@@ -17,7 +16,6 @@ class HandOver:
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster
         self._async = cluster.session().cluster.hand_over(within=within, timeout=timeout)
-        self._process = this_process()
 
     def __enter__(self) -> str:
         """End the code that is guarded, and offer what it held; return the offer."""
@@ -30,5 +28,4 @@ class HandOver:
         trace: TracebackType | None,
     ) -> None:
         """Close the cluster. Where the body has failed, all is given back."""
-        if self._process is this_process():  # a fork holds nothing of its parent's
-            self._cluster.clean_up(lambda: self._async.__aexit__(kind, error, trace))
+        self._cluster.clean_up(lambda: self._async.__aexit__(kind, error, trace))
