@@ -28,7 +28,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
-from folkmoot.primitives._guarded_grant import Grant, Insistent
+from folkmoot.primitives._guarded_grant import Grant
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.transport.backend import ON_BEHALF_OF, caller
 
@@ -67,6 +67,8 @@ class _Way:
         if name not in names:
             known = ", ".join(f"{type(proxy).__name__}.{one}" for one in names) or "nothing of it"
             raise UsageError(f"wait_any({what!r}): of several, {known} can be waited for")
+        if isinstance(what, partial) and "timeout" in what.keywords:
+            raise UsageError(f"wait_any({what!r}): give one timeout for all, to wait_any")
         wait: Wait = getattr(proxy, name) if isinstance(what, Proxy) else what
         try:
             signature(wait).bind(timeout=None)
@@ -155,7 +157,7 @@ async def wait_any(
         client.open_choices -= 1
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
-        Insistent(client.directory, Directory.choice_over, choice).issue()
+        client.directory.insist(Directory.choice_over, choice)
     if race.error is not None:
         if race.first is not None:
             await _put_back(race.first[1])

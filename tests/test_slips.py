@@ -39,7 +39,7 @@ SLIPS = [
     ("with c.lock('l'): pass", "`async with lock:`"),
     ("with c.lock('l').hold(): pass", "`async with ... as held:`"),
     ("await c.lock('l').hold()", "`async with ... as held:`"),
-    ("c.lock('l').hold(5)", "it takes timeout"),
+    ("c.lock('l').hold(5)", "by name: timeout="),
     ("c.lock('l').locked()", "`(await lock.describe()).holder`"),
     ("await c.lock('l').release(5)", "5 is no grant of <Lock 'l'>"),
     ("c.lock('l').acquire(blocking=False)", "`await lock.acquire_nowait()`"),
@@ -71,7 +71,7 @@ SLIPS = [
     ("c.client.resource('m2', folkmoot.Map)", "a type is called by its name"),
     ("await c.map('m').get_many('abc')", "give a list of keys"),
     ("await c.map('m').get('k', at_least='3')", "at_least='3': write a whole number from 0 on"),
-    ("c.map('m').watch('k')", "it takes key, prefix, initial, buffer"),
+    ("c.map('m').watch('k')", "by name: key=, prefix=, initial=, buffer="),
     ("c.map('m').watch(buffer='x')", "buffer='x': write a whole number from 1 on"),
     ("for change in c.map('m').watch(): pass", "`async for item in items:`"),
     ("n = c.counter('n'); n += 1", "`await counter.add(1)`"),
@@ -174,3 +174,8 @@ async def test_what_another_task_leaves_says_who_does_such_things() -> None:
         ):
             await entered.__aexit__(None, None, None)
     await cluster.close()
+
+
+def test_an_option_that_is_given_by_position_is_named() -> None:
+    with pytest.raises(folkmoot.UsageError, match="by name: permits="):
+        folkmoot.open("memory://").semaphore("tables", 2)  # type: ignore[call-arg]

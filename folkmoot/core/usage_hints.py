@@ -118,6 +118,14 @@ def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Call
                 f"{function.__name__}({wrong}=)" if wrong else f"{function.__name__}()"
             )
             right = f"write `{form}`" if form else _right(wrong, names)
+            by_name = [f"{name}=" for name, one in names.items() if one.kind is one.KEYWORD_ONLY]
+            if (
+                by_name
+                and not form
+                and "positional argument" in str(error)
+                and "given" in str(error)
+            ):
+                right = f"give these by name: {', '.join(by_name)}"
             raise UsageError(f"{error}: {right}") from None
 
     return call

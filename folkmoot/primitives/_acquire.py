@@ -37,7 +37,7 @@ from weakref import WeakKeyDictionary, ref
 import attrs
 
 from folkmoot.core.choice import CHOICE, next_request
-from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.client.resource import Call, Insistent, ResourceHandle
 from folkmoot.core.errors import (
     Deadlock,
     FolkmootError,
@@ -55,7 +55,7 @@ from folkmoot.core.state.deadlock import NAMED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._guarded_grant import Ending, Holding, Insistent
+from folkmoot.primitives._guarded_grant import Ending, Holding
 from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
@@ -211,7 +211,7 @@ class Claims:
             await claim.finish()
         except BaseException as error:
             claim.give_up()
-            if isinstance(error, GrantLost):  # perhaps to a hand-over, as soon as it was granted
+            if isinstance(error, GrantLost | OperationTimeout):  # not in the midst of a hand-over
                 await holding.resource.client.decided()
             raise
 
@@ -337,7 +337,7 @@ async def until_granted(claims: Sequence[OpenClaim]) -> None:
     try:
         await waiter.wait()
     finally:
-        Insistent(client.directory, Directory.unblocked, number).issue()
+        client.directory.insist(Directory.unblocked, number)
 
 
 class _Verdict(Waiter[None]):

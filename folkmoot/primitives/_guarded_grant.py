@@ -41,15 +41,11 @@ import attrs
 
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.errors import (
-    ClosedError,
     CommandError,
     GrantLost,
     NotHeld,
     OperationTimeout,
     OutcomeUnknown,
-    Overloaded,
-    ResourceDeleted,
-    SessionClosed,
     SessionEnded,
     Unavailable,
     UsageError,
@@ -60,10 +56,6 @@ from folkmoot.transport.backend import running_task
 
 if TYPE_CHECKING:
     from folkmoot.primitives._acquire import Claims
-
-
-RETRY_S = 0.05
-"""Pause before something is given back again that an overloaded server would not take."""
 
 
 @attrs.frozen
@@ -99,66 +91,6 @@ class Body(Protocol):
 
     def cancel(self) -> None:
         """The grant has ended. Called from the session's loop; must not block or raise."""
-
-
-class Insistent(Call[Any]):
-    """A command that gives something back: issued again where the cluster would not take it.
-
-    It ends when it is applied, or with the session, and either way the thing is given back. So
-    its answer need not be awaited, and it cannot be withdrawn.
-    """
-
-    __slots__ = ("_again", "_is_needed", "_resource_id")
-    is_plain = False
-
-    def __init__(
-        self,
-        resource: ResourceHandle,
-        operation: Callable[..., object],
-        *args: object,
-        is_needed: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """`is_needed` is asked before it is issued again."""
-        super().__init__(resource, operation.__name__, args, None)
-        self._is_needed = is_needed
-        self._again = (operation, args)
-        self._resource_id = resource.target.id
-
-    def issue(self) -> Self:
-        """Issue it behind everything issued so far."""
-        client = self.resource.client
-        try:
-            client.issue(self)
-        except Overloaded:
-            client.core.issue(self)  # it leaves with those that wait to be sent
-        except ClosedError as error:
-            self.waiter.set_exception(SessionClosed(str(error)))
-        return self
-
-    def finished(self) -> None:
-        """Wake the task that waits, unless it was certainly not applied: then try again, a bit
-        later.
-        """
-        if isinstance(self.error, Unavailable):
-            self.resource.client.expire_after(self, RETRY_S)
-        elif isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
-            self.run_out()  # a command before it went by name, and has made the resource anew
-        else:
-            super().finished()
-
-    def run_out(self) -> None:
-        """It is time to try again, if that is still the session that it is about."""
-        if self.resource.client.session_id != self.session_id or not self._is_needed():
-            super().finished()
-            return
-        operation, args = self._again
-        again = Insistent(self.resource, operation, *args, is_needed=self._is_needed)
-        again.waiter = self.waiter
-        again.issue()
-
-    def withdraw(self) -> bool:
-        """Do nothing: it has to arrive."""
-        return False
 
 
 class Return(Call[Any]):
@@ -387,7 +319,7 @@ class Holding:
 
     def send_withdraw(self) -> Call[Any]:
         """End the claim, whether it waits or is granted by now."""
-        return Insistent(self.resource, self.words.withdraw, *self._claimed()).issue()
+        return self.resource.insist(self.words.withdraw, *self._claimed())
 
     def how_to_release(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return the command that gives it back, and its arguments."""
@@ -398,7 +330,7 @@ class Holding:
     def _send_release(self) -> Call[Any]:
         if self.words.release is None:
             return self.send_withdraw()
-        return Insistent(self.resource, self.words.release, self.token, *self.how).issue()
+        return self.resource.insist(self.words.release, self.token, *self.how)
 
     def _claimed(self) -> tuple[object, ...]:
         return (self.cursor, self.request) if self.cursor else (self.request,)

@@ -9,8 +9,10 @@ The machine behind it is in `_held_machine.py`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
-from types import TracebackType
+from itertools import chain
+from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack
 from weakref import WeakKeyDictionary
 
@@ -168,7 +170,8 @@ class Held(Proxy):
             if holding is None:
                 raise NotHeld(f"this task or thread does not hold {self!r}: was it lost?")
             return Grant(holding)
-        if type(grant) is not Grant or not grant.is_of(self._resource):
+        given: object = grant  # whatever its type says
+        if not isinstance(given, Grant) or not given.is_of(self._resource):
             raise UsageError(f"{grant!r} is no grant of {self!r}")
         return grant
 
@@ -243,16 +246,16 @@ class Entered(Held):
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource)
-        self._entered: WeakKeyDictionary[Any, list[Guarded[Grant]]] = WeakKeyDictionary()
+        self._entered: WeakKeyDictionary[Any, list[_Statement]] = WeakKeyDictionary()
 
     def hold(self) -> Guarded[Grant]:
         """Return what `async with` enters."""
         raise NotImplementedError
 
     async def __aenter__(self) -> Grant:
-        guarded = self.hold()
+        guarded, frame = self.hold(), _calling_frame()
         grant = await guarded.__aenter__()
-        self._entered.setdefault(running_task(), []).append(guarded)
+        self._entered.setdefault(running_task(), []).append((frame, guarded))
         return grant
 
     async def __aexit__(
@@ -261,11 +264,33 @@ class Entered(Held):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        task = running_task()
+        task, position = self._find(_calling_frame())
         mine = self._entered.get(task)
         if not mine:
             raise left_elsewhere(f"{self!r}") from error
-        guarded = mine.pop()
+        _, guarded = mine.pop(position)
         if not mine:
             del self._entered[task]
         return await guarded.__aexit__(kind, error, trace)
+
+    def _find(self, frame: FrameType | None) -> tuple[object, int]:
+        """Return the task that has entered what this code leaves, and its position there.
+
+        asyncio closes a generator that was given up in another task, so the code counts first. An
+        exit stack leaves from other code than it has entered from: then it is this task's last.
+        """
+        me = running_task()
+        for task in chain([me], self._entered):
+            for position, (entered, _) in reversed([*enumerate(self._entered.get(task, ()))]):
+                if entered is frame:
+                    return task, position
+        return me, -1
+
+
+_Statement = tuple[FrameType | None, Guarded[Grant]]
+"""An `async with`: the code that has entered it, and what it holds."""
+
+
+def _calling_frame() -> FrameType | None:
+    """Return the frame of the code that awaits the caller."""
+    return sys._getframe(1).f_back  # noqa: SLF001 - documented, in spite of its name

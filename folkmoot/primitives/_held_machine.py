@@ -93,7 +93,8 @@ class HeldMachine(WatchedMachine):
                 return claim.token
         how: Any = {"part": part, "value": value, "ttl_ms": ttl_ms}
         claim = self._grants.claim(context, request, timeout_ms, **how)
-        if self._grants.inherited and not (claim and claim.token):  # it is not refused any more
+        is_denied = self._grants.inherited and not (claim and claim.token)  # and not refused
+        if is_denied and context.lives(context.session, request):  # else another of several came
             self._give_up_inherited(context)
             if claim is not None:
                 return 0  # an event has said so, if it is granted by now

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 
 import anyio
 
+from folkmoot.core.client.resource import Call, Insistent
 from folkmoot.core.errors import (
     ClosedError,
     CommandError,
@@ -23,7 +24,6 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.types import ConnectionState, Duration
-from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._modify_turns import turn
 from folkmoot.primitives._options import Budget
 from folkmoot.primitives._values import Values
@@ -145,13 +145,13 @@ class Kept(Generic[V]):
         """What `join` is sent with."""
         return self.name, self._data, self._request
 
-    def _leave(self) -> Insistent:
+    def _leave(self) -> Call[Any]:
         """Remove it. It arrives, or the session ends, which removes it as well."""
         if self._rejoin is not None:
             self._rejoin.is_wanted = False
             _HERE.get(self._resource, set()).discard(self.name)
             self._resource.unlisten(self._rejoin)
-        return Insistent(self._resource, GroupMachine.leave, self.name, self._request).issue()
+        return self._resource.insist(GroupMachine.leave, self.name, self._request)
 
     def __repr__(self) -> str:
         return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"

@@ -46,6 +46,29 @@ def field_types(kind: object) -> dict[str, object]:
     return {name: inner for name, inner in hints.items() if get_origin(inner) is not ClassVar}
 
 
+def is_compared(kind: type, name: str) -> bool:
+    """Say whether a field counts when two objects of its class are compared."""
+    return any(field.name == name and field.is_compared for field in _fields(kind))
+
+
+def resolve_names(kind: object) -> None:
+    """In all classes that a type is made of, put the types in the place of quoted names.
+
+    cattrs does so for `"list[Line]"`, but not for `list["Line"]`.
+    """
+    waiting = [kind]
+    for one in waiting:
+        origin: Any = get_origin(one) or one
+        types = field_types(origin) if has_fields(origin) else {}
+        if types and attrs.has(origin):
+            attrs.resolve_types(origin)
+        elif types:
+            whole = get_type_hints(origin, include_extras=True)
+            for field in dataclasses.fields(origin):
+                field.type = whole[field.name]
+        waiting += [part for part in (*get_args(one), *types.values()) if part not in waiting]
+
+
 class Fields:
     """Has a converter store late fields.
 

@@ -7,9 +7,9 @@ Reading is strict: a field declared int takes no "12", no True and no 1.0. Field
 and the class has not are passed over, and fields with a default may be missing, so that programs of
 two versions can share a map.
 
-What is written is read back at once, and refused unless it comes back with the same types and
-lengths: cattrs writes whatever it can iterate or finds the fields in. What has no plain form gets
-one:
+What is written is read back at once, and refused unless it comes back as it was: cattrs writes
+whatever it can iterate or finds the fields in, and a class may change a field each time it is made.
+What has no plain form gets one:
 
     datetime, date, time, UUID, Decimal, paths, IP addresses    text, as they print themselves
     timedelta                                                   seconds
@@ -36,10 +36,18 @@ from cattrs.gen import make_mapping_unstructure_fn
 from cattrs.preconf.json import make_converter
 
 from folkmoot.core.errors import UsageError
-from folkmoot.primitives._typed_fields import ABSENT, Fields, field_types, has_fields
+from folkmoot.primitives._typed_fields import (
+    ABSENT,
+    Fields,
+    field_types,
+    has_fields,
+    is_compared,
+    resolve_names,
+)
 
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
+_MADE_ANEW = ", as the class changes it each time it is made: do that before, in a function"
 _PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
 
 
@@ -54,6 +62,7 @@ class Structure:
     def __init__(self, kind: Any, *, raw_bytes: bool) -> None:
         if isinstance(kind, str):
             raise UsageError(f"type={kind!r} is no type: write codec={kind!r}, or type=dict, say")
+        resolve_names(kind)
         self._kind = kind
         self._exact = isinstance(kind, type) and has_fields(kind)
         self._raw_bytes = raw_bytes
@@ -65,6 +74,8 @@ class Structure:
             why = str(error)
             if isinstance(error, cattrs.StructureHandlerNotFoundError):
                 why = f"{wrong!r} has no form as plain data"
+            if isinstance(wrong, type) and has_fields(wrong) and not field_types(wrong):
+                why = f"{wrong!r} names a type that its module does not define"
             where = f"field {field}: " if field else ""
             raise UsageError(
                 f"type={kind!r} cannot be stored: {where}{why}; use one that has (the page "
@@ -110,22 +121,16 @@ class Structure:
             raise TypeError(f"${loss}")
 
     def _loss(self, value: Any, back: Any) -> str:
-        """Say where and how what has come back differs; empty: nothing is lost.
-
-        Two leaves of one type are not compared: a class may set a field anew each time it is made.
-        """
+        """Say where and how what has come back differs; empty: nothing is lost."""
         kind = type(value)
-        if kind in _LEAVES and kind is type(back):
+        if kind in _LEAVES and kind is type(back) and value == back:
             return ""
         if isinstance(value, Mapping) and isinstance(back, Mapping):
             return self._loss_of_items(value, back)
         if _is_collection(value) and _is_collection(back):
             return self._loss_of_elements(value, back)
         if kind is type(back):
-            for name in self._fields.stored(kind) if has_fields(kind) else ():
-                if loss := self._loss(getattr(value, name, ABSENT), getattr(back, name, ABSENT)):
-                    return f".{name}{loss}"
-            return ""
+            return self._loss_of_fields(value, back) if has_fields(kind) else _change(value, back)
         if has_fields(kind):
             is_kept = type(back) is dict  # no type was declared
         else:
@@ -134,6 +139,13 @@ class Structure:
         if is_kept:
             return ""
         return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
+
+    def _loss_of_fields(self, value: object, back: object) -> str:
+        for name in self._fields.stored(type(value)):
+            loss = self._loss(getattr(value, name, ABSENT), getattr(back, name, ABSENT))
+            if loss and (is_compared(type(value), name) or not loss.endswith(_MADE_ANEW)):
+                return f".{name}{loss}"
+        return ""
 
     def _loss_of_items(self, value: Mapping[Any, Any], back: Mapping[Any, Any]) -> str:
         plain = self._converter.unstructure
@@ -200,6 +212,13 @@ class Structure:
         return "", kind
 
 
+def _change(value: object, back: object) -> str:
+    """Say how two leaves of one type differ. NaN, and a time in a repeated hour, equal nothing."""
+    if value == back or str(value) == str(back):
+        return ""
+    return f": {value!r:.60} would come back as {back!r:.60}{_MADE_ANEW}"
+
+
 def _is_collection(value: object) -> bool:
     return isinstance(value, Sequence | Set) and not isinstance(value, str | bytes | bytearray)
 
@@ -215,7 +234,7 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
         converter.register_structure_hook(printed, _from_text)
         converter.register_unstructure_hook(printed, _checked(printed, str))
     converter.register_structure_hook(time, lambda value, _: time.fromisoformat(value))
-    converter.register_unstructure_hook(time, _checked(time, time.isoformat))
+    converter.register_unstructure_hook(time, _checked(time, _time_as_text))
     converter.register_structure_hook(timedelta, _from_seconds)
     converter.register_unstructure_hook(timedelta, _checked(timedelta, _to_seconds))
     converter.register_structure_hook_factory(_is_stored_by_name, lambda _: _from_name)
@@ -331,6 +350,12 @@ def _need(kind: type, value: object) -> None:
 def _from_text(value: Any, kind: Any) -> Any:
     _need(str, value)
     return kind(value)
+
+
+def _time_as_text(value: time) -> str:
+    if value.tzinfo is not None and value.utcoffset() is None:
+        raise ValueError(f"{value!r} would lose its zone: keep the zone's name in another field")
+    return value.isoformat()
 
 
 def _to_seconds(value: timedelta) -> float:

@@ -26,7 +26,6 @@ from folkmoot.core.errors import (
 from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._options import Budget
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._waiting_machine import WaitersState, WaitingMachine
@@ -114,7 +113,7 @@ class _Requests:
             if not self._waiters:
                 resource.unlisten(self)
             if may_wait and not call.withdraw():
-                Insistent(resource, self._abandon, request).issue()
+                resource.insist(self._abandon, request)
 
     async def _last_answer(
         self, call: Call[Any], request: int, waiter: Waiter[Answer], *, asks: bool
@@ -127,13 +126,13 @@ class _Requests:
         if not asks and not call.waiter.done and client.core.pipeline.withdraw(call):
             call.abandon()
             return None  # it was never sent
-        withdrawn = Insistent(self._resource, WaitingMachine.withdraw, request).issue()
+        withdrawn = self._resource.insist(WaitingMachine.withdraw, request)
         with anyio.move_on_after(client.config.connect_timeout_s if asks else LAST_S) as scope:
             if await withdrawn.wait():
                 return None
         if scope.cancelled_caught:
             call.abandon()
-            Insistent(self._resource, self._abandon, request).issue()
+            self._resource.insist(self._abandon, request)
             raise OutcomeUnknown(f"{self._title}: the cluster has not said whether this counted")
         return await call.wait() or await waiter.wait() if waiter.done else await call.wait()
 

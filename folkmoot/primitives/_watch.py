@@ -53,7 +53,6 @@ from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._subscriptions import EVERYTHING, Filter, SubscribedMachine, Subscriptions
 
 if TYPE_CHECKING:
@@ -223,9 +222,9 @@ class Feed:
 
 def unsubscribe(resource: ResourceHandle, which: Filter, is_unused: Callable[[], bool]) -> None:
     """End a subscription of the session if no reader uses it: also under overload."""
-    if is_unused() and not resource.target.deleted:
+    if is_unused():
         with suppress(UsageError):  # in a fork, which has none
-            Insistent(resource, SubscribedMachine.unsubscribe, *which, is_needed=is_unused).issue()
+            resource.insist(SubscribedMachine.unsubscribe, *which, is_needed=is_unused)
 
 
 _FEEDS: WeakKeyDictionary[ResourceHandle, Feed] = WeakKeyDictionary()

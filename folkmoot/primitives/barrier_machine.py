@@ -67,8 +67,8 @@ class BarrierMachine(WaitingMachine):
     @command
     def abort(self, context: Context) -> None:
         """Break it: who waits, and who comes, is told so."""
+        context.accept()  # it has no condition, so it refuses no transaction
         if not self._is_broken:
-            context.accept()
             self._is_broken = True
             self.answer_all(context, None)
             self._changed(context)
@@ -76,8 +76,8 @@ class BarrierMachine(WaitingMachine):
     @command
     def reset(self, context: Context) -> None:
         """Begin anew: who waits is told that it is broken, and who comes then waits."""
+        context.accept()  # it has no condition, so it refuses no transaction
         if self._is_broken or self._waits:
-            context.accept()
             self._is_broken = False
             self.answer_all(context, None)
             self._changed(context)

@@ -18,7 +18,6 @@ import attrs
 from folkmoot.core.errors import NotHeld, SessionEnded
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._waiting import Waiting, Waits
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
@@ -160,7 +159,7 @@ class DoubleBarrier(Waiting):
     def _leave_at_once(self, party: _Party | None) -> None:
         """Let a party be gone, if it is not; wait for nobody."""
         if party is not None:
-            Insistent(self._resource, DoubleBarrierMachine.abandon, party.number).issue()
+            self._resource.insist(DoubleBarrierMachine.abandon, party.number)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
         """Return how many wait for how many, and how many are inside."""

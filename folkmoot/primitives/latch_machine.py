@@ -70,8 +70,8 @@ class LatchMachine(WaitingMachine):
     @command
     def reset(self, context: Context, total: Count) -> None:
         """Count anew, and up to so much."""
+        context.accept()  # it has no condition, so it refuses no transaction
         if (self._total, self._done) != (total, 0):
-            context.accept()
             self._total, self._done, self._keys = total, 0, {}
             self._changed(context, None)
 

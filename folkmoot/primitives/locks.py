@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import TOGETHER_MAX
-from folkmoot.core.errors import Deadlock, NotDone, UsageError
+from folkmoot.core.errors import Deadlock, GrantLost, NotDone, OperationTimeout, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
@@ -80,6 +80,9 @@ class Locks:
                 # are given back now, so the next time this one stands where it belongs.
                 if client.guarding.get(caller()):
                     raise
+            except (GrantLost, OperationTimeout):
+                await client.decided()  # not in the midst of a hand-over
+                raise
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
         claims: dict[str, OpenClaim] = {}

@@ -147,6 +147,7 @@ class QueueMachine(Machine):
         return index
 
     @command
+    @frees  # or the backlog that fills a disk could not be worked off; takers are bounded
     @needs("consume")
     def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
         """Take the next item, or wait for one: then NOTHING is returned, and "grant" follows."""

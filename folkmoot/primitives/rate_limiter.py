@@ -17,7 +17,6 @@ from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import OperationTimeout, OutcomeUnknown, Unavailable, WouldBlock
 from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._guarded_grant import Insistent
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.rate_limiter_machine import RateLimiterMachine
@@ -55,7 +54,7 @@ class _Acquiring(Call[Any]):
     def _refund(self) -> None:
         if self.error is None and type(self.value) is not int:
             place = self.value[1]
-            Insistent(self.resource, RateLimiterMachine.refund, self._count, place).issue()
+            self.resource.insist(RateLimiterMachine.refund, self._count, place)
 
 
 @instead(

@@ -69,8 +69,8 @@ class ScheduleMachine(HeldMachine):
     @operates
     def forget(self, context: Context) -> None:
         """Forget what has fired: where a clock was ahead, nothing else would for as long."""
+        context.accept()  # it has no condition, so it refuses no transaction
         if self._fired_ms:
-            context.accept()
             self._fired_ms, self._before = 0, (0, 0, 0)
 
     @query

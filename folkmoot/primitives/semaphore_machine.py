@@ -68,8 +68,8 @@ class SemaphoreMachine(SharedMachine):
         Who waits for more than that is told, and waits no longer.
         """
         before = self._grants.size
+        context.accept()  # it has no condition, so it refuses no transaction
         if permits != before:
-            context.accept()
             self._grants.size = permits
         if permits < before:
             wanting = [claim for claim in self._grants.queue() if claim.part > permits]

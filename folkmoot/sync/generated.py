@@ -1378,7 +1378,7 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
 
     Making one does no I/O. The values of a key come in an order that is the same for all, and means
     nothing. A value is found by a digest of its fields that are not at their default: a class may
-    gain fields, but after a default was changed or a field removed, older values are not found.
+    gain fields with a constant or empty default. After any other change older values are not found.
 
     Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
     when the session is lost, SessionExpired (not applied) or OutcomeUnknown.

@@ -158,6 +158,22 @@ async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_
             await write_when_there_is_room(cluster.map("users"), 0)
 
 
+async def test_the_jobs_that_filled_the_disk_can_be_taken() -> None:
+    files = MemoryFiles()
+    files.capacity_bytes = 4 << 20
+    async with (
+        Node(NodeConfig(members=members(1), storage=STORAGE), files=files) as node,
+        folkmoot.open(f"folkmoot://{node.client_address}", config=QUICK) as cluster,
+    ):
+        jobs = cluster.queue("jobs", codec="bytes")
+        with suppress(StorageFull):
+            for _ in range(20_000):
+                await jobs.put(b"x" * 4000)
+        for _ in range(await jobs.size()):
+            await jobs.get(timeout=5)
+        await write_when_there_is_room(cluster.map("users"), 0)
+
+
 async def test_all_that_reads_goes_on_while_the_disk_is_low() -> None:
     """Reproduces `items` that failed with StorageFull just when one asks what to delete: what is
     longer than a page is read behind a subscription.

@@ -112,6 +112,9 @@ class FakeResource:
         self.deliver()
         return None
 
+    def insist(self, operation: Any, *args: Any, is_needed: Any = None) -> None:
+        self.send(operation, *args)
+
     # What happens to it:
 
     def deliver(self) -> None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -591,3 +592,105 @@ def test_a_wait_without_a_timeout_does_not_time_out_when_a_hand_over_loses_the_s
         await simulation.start(leave, simulation, name="old")
 
     simulate(main, seed=1)
+
+
+@pytest.mark.parametrize("kind", ["lock", "semaphore"])
+def test_a_generator_that_is_given_up_gives_back_its_own_grant(kind: str) -> None:
+    """asyncio closes it in a task of its own."""
+
+    async def rows(held: Any) -> AsyncIterator[int]:
+        async with held:
+            yield 1
+
+    async def read_one(held: Any) -> None:
+        await anext(rows(held))
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        asyncio.get_running_loop().set_exception_handler(lambda *_: None)  # it is told as well
+        held = a.lock("L") if kind == "lock" else a.semaphore("L", permits=2)
+        async with a.lock("other") if kind == "lock" else held as mine:
+            await asyncio.create_task(read_one(held))
+            await (await held.acquire(timeout=1)).release()
+            assert mine.held
+
+    run(program)
+
+
+def test_a_claim_that_has_lost_a_choice_does_not_free_what_was_taken_over() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        await asyncio.gather(a.lock("x").acquire(), a.lock("y").acquire())
+        async with a.hand_over() as offer:
+            pass
+        await b.take_over(offer)
+        await b.wait_any(b.lock("x"), b.lock("y"))
+        assert (await b.lock("y").describe()).holder is not None
+
+    run(program)
+
+
+@pytest.mark.parametrize("names", ["L", "LM"])
+def test_a_timeout_is_not_told_before_a_hand_over_is_decided(names: str) -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        await b.lock("L").acquire()
+        wanted = a.lock("L").hold(timeout=1) if names == "L" else a.locks(*names, timeout=1)
+        asking = asyncio.ensure_future(wanted.obtain())
+        await anyio.sleep(0.1)
+        async with a.hand_over():
+            await anyio.sleep(2)
+            assert not asking.done()
+        with pytest.raises(folkmoot.LockTimeout):
+            await asking
+
+    run(program)
+
+
+def test_a_firing_can_be_extended() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        schedule, extended = a.schedule("s", every=1), []
+
+        async def job(firing: folkmoot.Firing) -> None:
+            await schedule.extend(firing, 5)
+            extended.append(firing)
+
+        with anyio.move_on_after(1.5):
+            await schedule.run(job)
+        assert extended
+
+    run(program)
+
+
+def test_one_of_several_takes_no_timeout_of_its_own() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        with pytest.raises(folkmoot.UsageError, match="one timeout for all"):
+            await a.wait_any(partial(a.latch("l", count=1).wait, timeout=0.1), timeout=1)
+
+    run(program)
+
+
+WITHOUT_A_CONDITION: dict[str, Callable[[folkmoot.Cluster], tuple[Any, ...]]] = {
+    "latch.reset": lambda c: (c.latch("r").reset, 2),
+    "latch.count_down": lambda c: (c.latch("r", count=1).count_down,),
+    "barrier.reset": lambda c: (c.barrier("r", parties=2).reset,),
+    "barrier.abort": lambda c: (c.barrier("r", parties=2).abort,),
+    "counter.set": lambda c: (c.counter("r").set, 0),
+    "counter.add": lambda c: (c.counter("r").add, 0),
+    "counter_map.add": lambda c: (c.counter_map("r").add, "k", 0),
+    "map.clear": lambda c: (c.map("r").clear,),
+    "set.clear": lambda c: (c.set("r").clear,),
+    "semaphore.resize": lambda c: (c.semaphore("r").resize, 1),
+    "queue.limit": lambda c: (c.queue("r").limit,),
+    "schedule.forget": lambda c: (c.schedule("r").forget,),
+    "group.send": lambda c: (c.group("r").send, "hello"),
+}
+
+
+@pytest.mark.parametrize("name", WITHOUT_A_CONDITION)
+def test_what_has_no_condition_refuses_no_transaction_though_it_changes_nothing(name: str) -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        called = WITHOUT_A_CONDITION[name](a)
+        for _ in range(3):
+            async with a.transaction() as transaction:
+                transaction.do(*called)
+                transaction.do(a.counter("done").add)
+
+    run(program)

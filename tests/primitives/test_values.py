@@ -488,3 +488,40 @@ def test_data_names_no_class_and_brings_none_in() -> None:
     )
     root = Path(__file__).parent.parent.parent
     subprocess.run([sys.executable, "-c", script], cwd=root, check=True)
+
+
+@dataclasses.dataclass
+class Comment:
+    text: str
+    seen: int = dataclasses.field(default=0, compare=False)
+
+    def __post_init__(self) -> None:
+        self.text, self.seen = self.text.replace("&", "&amp;"), self.seen + 1
+
+
+def test_a_value_that_its_class_changes_at_each_read_is_refused() -> None:
+    values = Values[Any](Comment, bytes_max=lambda: 100)
+    assert values.decode("k", values.encode("k", Comment("a"))) == Comment("a")
+    with pytest.raises(UsageError, match=r"text: 'a&amp;b' would come back as 'a&amp;amp;b'"):
+        values.encode("k", Comment("a&b"))
+
+
+@pytest.mark.parametrize(
+    "value",
+    [Decimal("NaN"), datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))],
+)
+def test_a_value_that_equals_nothing_is_stored(value: object) -> None:
+    Values[Any](type(value), bytes_max=lambda: 100).encode("k", value)
+
+
+def test_a_time_that_would_lose_its_zone_is_refused() -> None:
+    with pytest.raises(UsageError, match="would lose its zone"):
+        Values[Any](time, bytes_max=lambda: 100).encode("k", time(9, tzinfo=ZoneInfo("CET")))
+
+
+@pytest.mark.parametrize("make", [dataclasses.dataclass, attrs.define])
+def test_quoted_names_inside_other_types_are_resolved(make: Any) -> None:
+    fields = {"__annotations__": {"many": list["Comment"]}, "__module__": __name__}
+    thread = make(type("Thread", (), fields))
+    values, value = Values[Any](list[thread], bytes_max=lambda: 100), [thread([Comment("a")])]  # type: ignore[valid-type]
+    assert values.decode("k", values.encode("k", value)) == value

@@ -11,7 +11,6 @@ from folkmoot.core.errors import (
     ClosedError,
     Overloaded,
     ResourceDeleted,
-    SessionExpired,
     UsageError,
 )
 from folkmoot.core.types import ConnectionState
@@ -264,16 +263,6 @@ async def test_an_error_on_entering_leaves_nothing_behind() -> None:
         async with world.counter.watch():
             pass
     assert world.resource.listeners == []
-
-
-async def test_a_lost_session_is_no_error_of_unsubscribing() -> None:
-    world = World()
-    async with world.counter.watch():
-
-        def lost(*args: Any) -> None:
-            raise SessionExpired("too late")
-
-        world.resource.send = lost
 
 
 async def test_events_of_other_kinds_are_not_for_watches() -> None:

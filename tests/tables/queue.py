@@ -79,7 +79,7 @@ async def wait(cluster: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"ack", "nack", "withdraw", "discard"},
+    frees={"take", "ack", "nack", "withdraw", "discard"},
     filling=[("put", [b"x"])],
     idle=[
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),

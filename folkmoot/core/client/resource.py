@@ -10,14 +10,27 @@ timeout scope (performance: what decides).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Protocol, TypeVar, TypeVarTuple, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Generic,
+    Protocol,
+    Self,
+    TypeVar,
+    TypeVarTuple,
+    overload,
+)
 
 from folkmoot.core.errors import (
+    ClosedError,
     FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
     Overloaded,
     ResourceDeleted,
+    SessionClosed,
+    Unavailable,
     UsageError,
 )
 from folkmoot.core.session.pipeline import Command
@@ -37,6 +50,8 @@ Args = TypeVarTuple("Args")
 OVERLOAD_SHARE = 0.25
 """Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
 each would be sent too late for its answer, and the queue would outlast the overload by far."""
+RETRY_S = 0.05
+"""Pause before something is given back again that an overloaded server would not take."""
 
 Operation = Callable[[Any, Any, *Args], R]
 """A method of a machine's class, as in `HighScore.play`: what it says of its arguments (behind self
@@ -275,6 +290,65 @@ class AdminCall(Awaited, AdminRequest):
         self.waiter.set_exception(error)
 
 
+class Insistent(Call[Any]):
+    """A command that gives something back: issued again where the cluster would not take it.
+
+    It ends when it is applied, or with the session, and either way the thing is given back. So
+    its answer need not be awaited, and it cannot be withdrawn.
+    """
+
+    __slots__ = ("_again", "_is_needed", "_resource_id")
+    is_plain = False
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        operation: Callable[..., object],
+        *args: object,
+        is_needed: Callable[[], bool] = lambda: True,
+    ) -> None:
+        super().__init__(resource, operation.__name__, args, None)
+        self._is_needed = is_needed
+        self._again = (operation, args)
+        self._resource_id = resource.target.id
+
+    def issue(self) -> Self:
+        """Issue it behind everything issued so far."""
+        client = self.resource.client
+        try:
+            client.issue(self)
+        except Overloaded:
+            client.core.issue(self)  # it leaves with those that wait to be sent
+        except ClosedError as error:
+            self.waiter.set_exception(SessionClosed(str(error)))
+        return self
+
+    def finished(self) -> None:
+        """Wake the task that waits, unless it was certainly not applied: then try again, a bit
+        later.
+        """
+        if isinstance(self.error, Unavailable):
+            self.resource.client.expire_after(self, RETRY_S)
+        elif isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
+            self.run_out()  # a command before it went by name, and has made the resource anew
+        else:
+            super().finished()
+
+    def run_out(self) -> None:
+        """It is time to try again, if that is still the session that it is about."""
+        if self.resource.client.session_id != self.session_id or not self._is_needed():
+            super().finished()
+            return
+        operation, args = self._again
+        again = Insistent(self.resource, operation, *args, is_needed=self._is_needed)
+        again.waiter = self.waiter
+        again.issue()
+
+    def withdraw(self) -> bool:
+        """Do nothing: it has to arrive."""
+        return False
+
+
 class ResourceHandle:
     """One named resource, as its proxies use it. Made by `Client.resource`, which shares it; does
     no I/O by itself.
@@ -425,6 +499,19 @@ class ResourceHandle:
                 call.waiter.set_result(None)  # or it would stay among the timeouts
             raise
         return call.value, call.index
+
+    def insist(
+        self,
+        operation: Callable[..., object],
+        *args: object,
+        is_needed: Callable[[], bool] = lambda: True,
+    ) -> Call[Any]:
+        """Issue a command that gives something back, and again until it is applied or the session
+        ends: also under overload. Its answer need not be awaited.
+
+        `is_needed` is asked before each repetition.
+        """
+        return Insistent(self, operation, *args, is_needed=is_needed).issue()
 
     def listen(self, listener: ResourceListener) -> None:
         """Call `listener` from now on. The client holds neither it nor this resource: the caller

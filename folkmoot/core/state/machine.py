@@ -105,7 +105,7 @@ class Context(QueryContext, Protocol):
 
         Called once, behind the last CommandError that it may raise, and before anything changes.
         So a command can be tried without being done, as in a transaction of several: one that only
-        reads, or finds that there is nothing to do, does not call it.
+        reads, or whose condition does not hold, does not call it, and refuses the transaction.
         """
         ...
 
