@@ -97,3 +97,13 @@ def test_nothing_stays_to_be_closed_when_the_session_has_ended() -> None:
     targets.stays_open(target)
     targets.session_ended()
     assert targets.take_open() is None
+
+
+def test_what_the_session_leaves_goes_by_name_also_when_it_is_opened_again() -> None:
+    targets = Targets()
+    kept, left = opened(targets, "kept", 5), opened(targets, "left", 6)
+    assert named(left) == 6
+    targets.leave_all_but({5})
+    assert (named(kept), named(left)) == (5, left.by_name)
+    left.learn(7)
+    assert (left.id, named(left)) == (7, left.by_name)
