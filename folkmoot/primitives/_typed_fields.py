@@ -1,6 +1,6 @@
 """The fields of attrs classes and dataclasses: which of them are stored, and which are compared.
 
-Pure: no I/O, no clock, no randomness. For `_typed_values.py`, and imported only with it.
+No I/O, no clock, no randomness. For `_typed_values.py`, and imported only with it.
 
 A LATE field is one that `__init__` does not take (`init=False`), which cattrs leaves out. It is
 stored like any other, and set when the object has been made. Data may lack it. It is left to the
@@ -54,7 +54,8 @@ def is_compared(kind: type, name: str) -> bool:
 def resolve_names(kind: object) -> None:
     """In all classes that a type is made of, put the types in the place of quoted names.
 
-    cattrs does so for `"list[Line]"`, but not for `list["Line"]`.
+    cattrs does so for `"list[Line]"`, but not for `list["Line"]`. This changes the `type` of the
+    caller's fields, as `attrs.resolve_types` does.
     """
     waiting = [kind]
     for one in waiting:

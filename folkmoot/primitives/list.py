@@ -126,7 +126,7 @@ class List(Proxy, Generic[V]):
         return self._values.decode("", data)
 
     async def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove the first value that is equal (see `index`); say whether there was one.
+        """Remove the value that `index` finds; say whether there was one.
 
         In a transaction only one that is stored as the same bytes is found.
         """

@@ -50,10 +50,6 @@ class Registration(Kept[Instance]):
         """Say something else of it: its load, say. Watches hear Changed."""
         await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
 
-    async def update(self, value: Instance, *, timeout: Duration | None = None) -> None:
-        """Change all of it: address, metadata and health. Watches hear Changed."""
-        await super().update(value, timeout=timeout)
-
 
 @instead(
     {

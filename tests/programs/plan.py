@@ -6,7 +6,7 @@ checks which one of them excuses are still made in the other runs.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from random import Random
 
 import attrs
@@ -38,13 +38,14 @@ class Plan:
     """Proxies live as long as their process; else each step opens its resource anew, by name."""
 
     @classmethod
-    def draw(cls, seed: int, steps: Iterable[str]) -> Plan:
+    def draw(cls, seed: int, steps: Collection[str]) -> Plan:
         random = Random(f"folkmoot programs {seed}")
         mishaps = set(random.sample(MISHAPS, random.choice((0, 1, 1, 2, 2, 3, 5))))
         if random.random() < 0.5:
             mishaps.add(random.choice(sorted(CANCELLATIONS)))
+        kinds = min(len(steps), random.choice((1, 1, 2, 2, 3, 4)))
         return cls(
-            steps=tuple(random.sample(sorted(steps), random.choice((1, 1, 2, 2, 3, 4)))),
+            steps=tuple(random.sample(sorted(steps), kinds)),
             mishaps=tuple(sorted(mishaps)),
             processes=random.choice((2, 2, 3)),
             tasks=random.randint(1, 4),

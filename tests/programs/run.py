@@ -31,6 +31,8 @@ ROUND_S = 120.0
 REST_S = 15.0
 LATE_S = 1.0 + SESSION_S
 """An error for a timeout may come so much later: the cluster is asked what has counted."""
+EARLY_S = 0.002
+"""Clocks count milliseconds."""
 HEAVY_MAX = 2
 """Outages and ends in one round."""
 
@@ -39,11 +41,11 @@ class Wrong(AssertionError):
     """A run has shown a problem."""
 
 
-def run(seed: int, plan: Plan | None = None) -> World:
+def run(seed: int, plan: Plan) -> World:
     """Run a seed. Raises Wrong, with the story in a note."""
 
     async def main(simulation: Simulation) -> World:
-        world = World(simulation, plan or Plan.draw(seed, USES))
+        world = World(simulation, plan)
         with _complaints(world):
             await Run(world).run()
         if world.problems:
@@ -187,7 +189,7 @@ class Run:
         at = self.random.choice((0, 0, 1, 1, 2, 3, 4, 6)) if mishap else -1
 
         def strike() -> None:
-            if not (task.done() or user.process.is_killed):
+            if not (task.done() or user.process.is_killed) and self._may_strike(mishap, turn):
                 world.tell(f"{name}: {mishap}")
                 world.counts[mishap] += 1
                 self._strike(mishap, turn, task, scope)
@@ -230,9 +232,17 @@ class Run:
         is_free = user.stalls == turn.stalls and not user.is_ending
         if isinstance(error, folkmoot.OperationTimeout) and turn.due is not None and is_free:
             late_s = self.simulation.time - turn.due
-            self.world.demand(late_s < LATE_S, f"{name} has timed out {late_s:.1f} s late")
+            self.world.demand(
+                -EARLY_S < late_s < LATE_S, f"{name}: a timeout is {late_s:.3f} s late"
+            )
 
     # mishaps
+
+    def _may_strike(self, mishap: str, turn: Turn) -> bool:
+        if mishap in OUTAGES | ENDS:
+            is_possible = mishap != "kill leader" or self.simulation.leader is not None
+            return is_possible and self._heavy_left > 0 and not turn.user.is_ending
+        return mishap != "delete" or bool(turn.used)
 
     def _strike(
         self, mishap: str, turn: Turn, task: asyncio.Task[None], scope: anyio.CancelScope
@@ -244,11 +254,11 @@ class Run:
             task.cancel()
             if mishap == "cancel twice":
                 asyncio.get_running_loop().call_later(turn.moment() / 10, task.cancel)
-        elif mishap == "delete" and turn.used:
+        elif mishap == "delete":
             self._spawn(self.operator, self._delete(self.random.choice(turn.used).name))
         elif mishap == "evict":
             self._spawn(self.operator, self._evict())
-        elif mishap in OUTAGES | ENDS and self._heavy_left and not user.is_ending:
+        else:
             self._heavy_left -= 1
             self._outage(mishap, user) if mishap in OUTAGES else self._end(mishap, user)
 
@@ -342,9 +352,9 @@ class Run:
     async def _left_over(self) -> list[object]:
         left: list[object] = []
         try:
-            if "write_map" in self.plan.steps:  # owned keys are meant to stay
-                await self.operator.cluster.map("map").clear()
-            await self.operator.cluster.value("a barrier for reads").set(0)
+            for tidy in filter(None, (USES[name].tidy for name in self.plan.steps)):
+                await tidy(Turn(self.world, self.operator))
+            await self.operator.cluster.value("now").set(0)  # so its server is not behind
             for session in await self.operator.cluster.client.admin("owners", 0, "", 50):
                 left += [(session["name"], one) for one in session["owns"]]
         except (folkmoot.OutcomeUnknown, folkmoot.SessionEnded, folkmoot.ResourceDeleted) as error:

@@ -1,7 +1,7 @@
 """What the tasks do: one function for each way to use the proxies, with what it must then see.
 
 A step ends by itself. A companion runs beside the steps until the round is at rest. An audit runs
-once, at the end. Each is allowed to be cancelled anywhere, as a user's code is.
+once, at the end. `tidy` removes after each round what a session is meant to own.
 """
 
 from __future__ import annotations
@@ -248,7 +248,16 @@ async def counter(turn: Turn) -> None:
 
 
 async def rate_limiter(turn: Turn) -> None:
-    await turn.proxy("rate_limiter").acquire(timeout=turn.timeout())
+    timeout, turn.due = turn.timeout(), None  # it says at once that the time will not do
+    await turn.proxy("rate_limiter").acquire(timeout=timeout)
+    turn.world.noted["passed at"].append(turn.world.simulation.time)
+
+
+async def audit_rate_limiter(turn: Turn) -> None:
+    """100 a second, and two at once. Answers that were held up arrive together."""
+    times = turn.world.noted["passed at"]
+    is_hasty = any(last - first < 0.02 for first, last in zip(times, times[9:], strict=False))
+    turn.demand(not is_hasty or turn.plan.has(OUTAGES, "delete"), "ten have passed at once")
 
 
 async def id_generator(turn: Turn) -> None:
@@ -272,6 +281,19 @@ async def write_map(turn: Turn) -> None:
     ]
     for call in turn.random.choices(calls, (3, 1, 1, 2, 0.5), k=3):
         await call(timeout=turn.timeout())
+
+
+async def read_own_writes(turn: Turn) -> None:
+    proxy, key = turn.proxy("sorted_map"), str(turn.world.number())
+    await (proxy.set(key, 1) if turn.chance() else proxy.set_many({key: 1}))
+    found = [await proxy.get(key)]
+    await proxy.delete(key)
+    found.append(await proxy.get(key))
+    turn.demand(found == [1, None] or turn.plan.has("delete"), f"{key} was read as {found}")
+
+
+async def clear_map(turn: Turn) -> None:
+    await turn.proxy("map").clear()
 
 
 async def write_tree(turn: Turn) -> None:
@@ -310,6 +332,20 @@ async def follow_list(turn: Turn) -> None:
             return bool(copy == await proxy.all())
 
         await read_until(turn, take_one, is_level, "a copy of the list stays behind")
+
+
+async def write_multi_map(turn: Turn) -> None:
+    proxy, key, value = (
+        turn.proxy("multi_map"),
+        turn.random.choice(("a", "ab")),
+        turn.world.number(),
+    )
+    is_excused = turn.plan.has("delete")
+    turn.demand(await proxy.put(key, value, timeout=turn.timeout()), f"{value} was not new")
+    await proxy.put("", value)
+    await proxy.delete("")
+    turn.demand(value in await proxy.get(key) or is_excused, f"{value} is not under {key}")
+    turn.demand(await proxy.remove(key, value) or is_excused, f"{value} was not there")
 
 
 async def modify(turn: Turn) -> None:
@@ -419,7 +455,8 @@ async def watch_briefly(turn: Turn) -> None:
 async def publish(turn: Turn) -> None:
     proxy = turn.proxy("topic")
     for _ in range(turn.random.randint(1, 3)):
-        await proxy.publish(turn.world.number())
+        revision = await proxy.publish(turn.world.number())
+        turn.world.noted["published"].append(revision)
 
 
 async def subscribe(turn: Turn) -> None:
@@ -466,6 +503,8 @@ async def audit_exactly_once(turn: Turn) -> None:
         wanted = {
             str(one): 1 for one in await _revisions(proxy.subscribe(since=0)) if one not in rest
         }
+        is_whole = {*map(str, turn.world.noted["published"])} <= {*wanted, *map(str, rest)}
+        turn.demand(is_whole, "messages were lost")
         turn.demand(done == wanted, f"{done} were consumed, not {wanted}")
 
 
@@ -474,6 +513,7 @@ async def audit_topic(turn: Turn) -> None:
         return
     proxy, noted = turn.proxy("topic"), turn.world.noted
     whole, rest = [await _revisions(one) for one in (proxy.subscribe(since=0), _cursor(proxy))]
+    turn.demand(set(noted["published"]) <= set(whole), "messages were lost")
     for since, seen in noted["read"]:
         wanted = [revision for revision in whole if revision > since][: len(seen)]
         turn.demand(seen == wanted, f"a subscriber from {since} has read {seen}, not {wanted}")
@@ -504,6 +544,7 @@ class Use:
     step: Function
     companion: Function | None = None
     audit: Function | None = None
+    tidy: Function | None = None
 
 
 USES = {
@@ -511,12 +552,15 @@ USES = {
     for use in (
         *map(Use, (lock, lock_without_a_body, lock_given_back_in_a_transaction, nested_locks)),
         *map(Use, (several_locks, semaphore, read_write_lock, election, first_of_several)),
-        *map(Use, (schedule, double_barrier, latch, counter, rate_limiter, id_generator)),
+        *map(Use, (schedule, double_barrier, latch, counter, id_generator)),
         Use(watch_briefly),
+        Use(write_multi_map),
         Use(queue, audit=audit_queue),
         Use(barrier, audit=audit_barrier),
         Use(modify, audit=audit_modify),
-        Use(write_map, partial(follow, "map", "items")),
+        Use(write_map, partial(follow, "map", "items"), tidy=clear_map),
+        Use(read_own_writes),
+        Use(rate_limiter, audit=audit_rate_limiter),
         Use(write_tree, partial(follow, "tree", "items")),
         Use(write_list, follow_list),
         Use(join, partial(follow, "group", "members")),

@@ -7,6 +7,7 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.core.client.client import Client
 from folkmoot.core.session.resources import Targets
 from folkmoot.primitives._acquire import OpenClaim
@@ -33,10 +34,10 @@ BUSY = Plan(
 
 
 @pytest.mark.parametrize("step", USES)
-def test_each_step_holds_under_the_mishaps_of_some_seed(step: str) -> None:
-    seed = list(USES).index(step)
-    world = run(seed, attrs.evolve(Plan.draw(seed, USES), steps=(step,)))
-    assert world.counts["steps"] >= 16
+def test_each_step_succeeds_and_holds_under_mishaps(step: str) -> None:
+    """Without deletions, which excuse most audits."""
+    plan = attrs.evolve(BUSY, steps=(step,), mishaps=("cancel", "cancel scope", "pause", "close"))
+    assert run(1, plan).counts[f"succeeded: {step}"]
 
 
 def test_a_seed_repeats_its_story() -> None:
@@ -53,6 +54,14 @@ def _nothing(*_: object) -> None:
     pass
 
 
+async def _answer(*_: object, **options: object) -> int:
+    return 1
+
+
+async def _time_out(*_: object, **options: object) -> None:
+    raise OperationTimeout("at once")
+
+
 @pytest.mark.parametrize(
     ("owner", "name", "planted", "step", "mishap", "noticed"),
     [
@@ -64,6 +73,10 @@ def _nothing(*_: object) -> None:
         (Subscription, "_cut", _nothing, "publish", "partition", "subscriber"),
         (_Rejoin, "on_state", _nothing, "register", "pause", "not listed"),
         (Task, "put_back", Task.release, "queue", "cancel", "jobs were lost"),
+        (SortedMap, "delete", _answer, "read_own_writes", "cancel", "was read as"),
+        (Topic, "publish", _answer, "publish", "cancel", "messages were lost"),
+        (RateLimiter, "acquire", _answer, "rate_limiter", "cancel", "passed at once"),
+        (Barrier, "wait", _time_out, "barrier", "cancel", "a timeout is -"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

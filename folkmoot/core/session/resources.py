@@ -31,6 +31,7 @@ class Target:
     """A resource as operations name it.
 
     - Operations name the `id` while it is `known`. It is forgotten with its session.
+    - Once it `is_left` it is never `known` again; it still learns its `id`, to get its events.
     - `deleted` is for ever: the resource of that id is gone, and its name may mean another one.
     """
 
