@@ -18,8 +18,8 @@ GOLDEN = Path(__file__).parents[2] / "golden" / "entries.txt"
 WHY = """
 These lines of tests/golden/entries.txt are not true any more. They decide what an entry does, and
 entries are applied again: by a member that starts, and by members of the release before. With
-another constant, default or signature they would do something else: what was acknowledged would be
-lost, or members would differ.
+another constant, default, signature or right they would do something else: what was acknowledged
+would be lost, or members would differ.
 
 - A bound on arguments alone belongs into the signature (Count, Size, Between): there it may change.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
@@ -93,7 +93,8 @@ def signatures(kind: type[Machine]) -> Iterator[str]:
         types[required:] = [
             f"{one} = {value!r}" for one, value in zip(types[required:], defaults, strict=True)
         ]
-        yield f"{kind.type_name}: {name}({', '.join(types)})"
+        marks = kind.actions[name] + (", frees" if operation.frees else "")
+        yield f"{kind.type_name}: {name}({', '.join(types)}): {marks}"
 
 
 def test_old_entries_do_what_they_did(rewrite: bool) -> None:
