@@ -119,6 +119,7 @@ def _set_rules(
         replaced = await directory.do("set_rules", who, what, sorted(set(actions)), allows)
         if allows is None and not replaced:
             raise Absent(f"there is no such rule for {who}: `folkmoot access ls` shows all")
+        options.applied = "yes"
         policy = await directory.policy()
         rights = [one for one in ACTIONS if one in policy.by_rules(who).on(what)]
         text = f"{who} on {what or '*'}: {', '.join(rights) or 'nothing'}"
@@ -171,7 +172,9 @@ def on(options: Options) -> int:
         you = (await directory.ask("show_policy"))["you"]
         if you and "admin" not in (await directory.policy()).by_rules(you).on(EVERYTHING):
             await directory.do("set_rules", you, EVERYTHING, ["admin"], True)
+            options.applied = "maybe"
         await directory.do("enforce_rules", True)
+        options.applied = "yes"
         options.out.show({"on": True, "you": you}, f"the rules are on; {you} is an administrator")
 
     return _run(options, use)
@@ -184,6 +187,7 @@ def off(options: Options) -> int:
 
     async def use(directory: _Directory) -> None:
         await directory.do("enforce_rules", False)
+        options.applied = "yes"
         options.out.show({"on": False}, "the rules are off: every client may do everything")
 
     return _run(options, use)
@@ -222,6 +226,7 @@ def try_out(options: Options, who: str, what: str, action: str) -> int:
         raise UsageError(f"{who} is no client: a server may ask for the status and join, no more")
 
     async def use(directory: _Directory) -> int:
+        options.applied = "yes"
         policy = await directory.policy()
         rights = policy.by_rules(who)
         is_allowed = action in rights.on(what)
@@ -256,6 +261,7 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
         given = {what: most for what, most in amounts.items() if most is not None}
         if given:
             await directory.do("set_quota", who, given)
+            options.applied = "yes"
         limits = (await directory.policy()).quota_of(who)
         used = {} if who.endswith("*") else await directory.ask("usage", who)
         rows = [{"what": one, "used": used.get(one), "quota": limits.get(one)} for one in QUOTAS]
@@ -291,6 +297,7 @@ def issue(options: Options, name: str, days: int) -> int:
     async def use(directory: _Directory) -> None:
         ends_at = int(ends.timestamp())
         number = await directory.do("add_token", name, hash_secret(secret.encode()), ends_at)
+        options.applied = "yes"
         options.out.show({**_token_row(number, name, ends_at), "token": secret}, secret)
 
     return _run(options, use)
@@ -319,6 +326,7 @@ def revoke(options: Options, which: str) -> int:
         gone = await directory.do("revoke_tokens", which if which in ids else _identity(which))
         if not gone:
             raise Absent("there is no such token: `folkmoot token ls` shows names and ids")
+        options.applied = "yes"
         options.out.show({"revoked": gone}, f"revoked {', '.join(gone)}")
 
     return _run(options, use)

@@ -162,7 +162,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     except BaseException as error:  # noqa: BLE001 - everything ends here
         # What cannot be read may stand before --json.
         as_json = options.json or (isinstance(error, click.ClickException) and wants_json(words))
-        return report(error, as_json=as_json, debug=options.debug)
+        return report(error, as_json=as_json, debug=options.debug, applied=options.applied)
     return code
 
 

@@ -47,6 +47,7 @@ def init(options: Options, cluster: str, days: int, directory: Path) -> None:
     Whoever has its key, ca.key, can make himself a server: keep it where no server runs.
     """
     found = _certificates().make_authority(directory, cluster, days)
+    options.applied = "yes"
     options.out.show(
         _row(found, directory), f"{directory}: the authority of {cluster!r}, until {_day(found)}"
     )
@@ -69,6 +70,7 @@ def issue(
     Issued again under the same name it is renewed; what runs reads the new files by itself.
     """
     folder, found = _certificates().issue(directory, role, name, days, hosts)
+    options.applied = "yes"
     options.out.show(
         _row(found, folder),
         f"{folder}: {found.subject} of {found.cluster!r}, until {_day(found)}",

@@ -1,10 +1,11 @@
-"""A command that runs only while a grant is held: one process group, ended with the grant.
+"""A command that runs only while a grant is held: a process group, ended with the grant.
 
-- It has ended when its whole group has. What it leaves behind has some time, and is then ended.
+- It has ended when its group and all its descendants have (`descendants.py`). What it leaves behind
+  has some time, and is then ended.
 - It gets the terminal when it asks for it, and job control never stops us (`terminal.py`).
 - Signals that come to us are passed on to it. One that asks to end it has to obey in time: what it
   is guarded by is not ours alone.
-- When the grant is lost, SIGTERM goes to its whole group, and SIGKILL `grace_s` later.
+- When the grant is lost, SIGTERM goes to all of them, and SIGKILL `grace_s` later.
 - On Linux it is killed by the kernel should we be killed: it never runs on unguarded.
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import logging
 import os
 import shlex
@@ -23,7 +25,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 import anyio
 
-from folkmoot.cli.exits import NotExecutable, NotFound
+from folkmoot.cli.descendants import Descendants
+from folkmoot.cli.exits import NotExecutable, NotFound, TooLong
 from folkmoot.cli.running import TO_END, Signals
 from folkmoot.cli.terminal import Terminal
 
@@ -31,6 +34,10 @@ logger = logging.getLogger("folkmoot")
 
 LOOK_S = 0.05
 """So often a command is looked at; more often while it is young."""
+REAP_S = 1.0
+"""So often the orphans of a running command are reaped."""
+KILL_S = 1.0
+"""So long SIGKILL is repeated, for what was forked meanwhile."""
 _PR_SET_PDEATHSIG = 1
 
 
@@ -54,21 +61,25 @@ async def run_guarded(
 ) -> int:
     """Run `command` to its end; return its exit code, 128 + n if signal n ended it.
 
-    Cancelled, it first ends the command: SIGTERM to its group, SIGKILL after `grace_s`. A signal
-    that asks us to end is passed on, and the group has `stop_timeout_s` to obey. So long it also
+    Cancelled, it first ends the command: SIGTERM to all of it, SIGKILL after `grace_s`. A signal
+    that asks us to end is passed on, and the command has `stop_timeout_s` to obey. So long it also
     has once the command's own process has ended. `in_front`: see `Terminal.share_with`.
     """
     before = signals.deliver
-    with Terminal() as terminal:
+    with Terminal() as terminal, Descendants() as descendants:
         try:
             process = _start(command, variables)
         except OSError as error:
-            raise NotExecutable(f"{command[0]}: {error.strerror}") from None
+            kind = TooLong if error.errno == errno.E2BIG else NotExecutable
+            raise kind(f"{command[0]}: {error.strerror}") from None
         terminal.share_with(process.pid, in_front=in_front)
         patience = anyio.CancelScope()
 
         def deliver(number: int) -> None:
-            _signal_group(process, number)
+            if number == signal.SIGTERM:
+                _signal_all(process, descendants, number)
+            else:  # as a terminal does: who has made a group passes it on, and twice may mean more
+                _signal_group(process, number)
             if number in TO_END:
                 end_at = anyio.current_time() + stop_timeout_s
                 patience.deadline = min(patience.deadline, end_at)
@@ -76,14 +87,14 @@ async def run_guarded(
         signals.deliver = deliver
         try:
             with patience:
-                await _wait(process, terminal)
+                await _wait(process, descendants, terminal)
                 if terminal.is_given and _exit_code(process) == 128 + signal.SIGINT:
                     signals.told_to_end = True  # Ctrl-C, which has reached only the command
-                if not await _group_ends(process, stop_timeout_s):
+                if not await _all_end(process, descendants, stop_timeout_s):
                     logger.warning("%s has left processes behind: they are ended", command[0])
         finally:
             with anyio.CancelScope(shield=True):
-                await _end(process, 0.0 if patience.cancel_called else grace_s)
+                await _end(process, descendants, 0.0 if patience.cancel_called else grace_s)
             signals.deliver = before
     return _exit_code(process)
 
@@ -100,6 +111,7 @@ def _start(command: Sequence[str], variables: Mapping[str, str]) -> subprocess.P
         list(command),
         env={**os.environ, **variables},
         process_group=0,
+        close_fds=False,  # it gets those that we were given, as `<(...)`; our own close on exec
         preexec_fn=_die_with_parent() if on_linux else None,  # noqa: PLW1509 - see there
     )
 
@@ -119,12 +131,22 @@ def _signal_group(process: subprocess.Popen[bytes], number: int) -> None:
     except PermissionError:
         if process.poll() is None:
             raise
-        logger.warning("what the command has left behind is another user's, and cannot be ended")
 
 
-async def _wait(process: subprocess.Popen[bytes], terminal: Terminal) -> None:
+def _signal_all(process: subprocess.Popen[bytes], descendants: Descendants, number: int) -> None:
+    for one in descendants.find_to_end(process.pid):
+        if one.group != process.pid:
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # `_end` tells of it
+                os.kill(one.pid, number)
+    _signal_group(process, number)
+
+
+async def _wait(
+    process: subprocess.Popen[bytes], descendants: Descendants, terminal: Terminal
+) -> None:
     """Wait for the command's own process. Not by `Popen.wait`, which does not tell of a stop."""
     pause_s, wants_terminal = 0.001, False
+    reap_at = anyio.current_time() + REAP_S
     while True:
         pid, status = os.waitpid(process.pid, os.WNOHANG | os.WUNTRACED)  # noqa: ASYNC222
         if pid and not os.WIFSTOPPED(status):
@@ -136,33 +158,48 @@ async def _wait(process: subprocess.Popen[bytes], terminal: Terminal) -> None:
                 logger.warning("the command waits for the terminal, and holds on meanwhile: `fg`")
         elif wants_terminal:
             wants_terminal = not terminal.give()
+        if anyio.current_time() >= reap_at:
+            descendants.find(process.pid)
+            reap_at = anyio.current_time() + REAP_S
         await anyio.sleep(pause_s)
         pause_s = min(pause_s * 1.5, LOOK_S)
 
 
-async def _end(process: subprocess.Popen[bytes], grace_s: float) -> None:
-    """SIGTERM (and SIGCONT, for a stopped one cannot obey), wait, SIGKILL: to the whole group."""
-    if _group_alive(process):
-        _signal_group(process, signal.SIGTERM)
-        _signal_group(process, signal.SIGCONT)
-        if not await _group_ends(process, grace_s):
-            _signal_group(process, signal.SIGKILL)
+async def _end(process: subprocess.Popen[bytes], descendants: Descendants, grace_s: float) -> None:
+    """SIGTERM (and SIGCONT, for a stopped one cannot obey), wait, SIGKILL: to all of them."""
+    if _any_alive(process, descendants):
+        _signal_all(process, descendants, signal.SIGTERM)
+        _signal_all(process, descendants, signal.SIGCONT)
+        if not await _all_end(process, descendants, grace_s):
+            await _kill(process, descendants)
     process.wait()
 
 
-async def _group_ends(process: subprocess.Popen[bytes], within_s: float) -> bool:
-    with anyio.move_on_after(within_s):
-        while _group_alive(process):  # noqa: ASYNC110 - a process group has no event
+async def _kill(process: subprocess.Popen[bytes], descendants: Descendants) -> None:
+    with anyio.move_on_after(KILL_S):
+        while _any_alive(process, descendants):
+            _signal_all(process, descendants, signal.SIGKILL)
             await anyio.sleep(0.01)
+        return
+    logger.warning("a process of the command cannot be ended: it is another user's, or hangs")
+
+
+async def _all_end(
+    process: subprocess.Popen[bytes], descendants: Descendants, within_s: float
+) -> bool:
+    with anyio.move_on_after(within_s):
+        while _any_alive(process, descendants):  # noqa: ASYNC110 - there is no event for it
+            await anyio.sleep(LOOK_S)
         return True
     return False
 
 
+def _any_alive(process: subprocess.Popen[bytes], descendants: Descendants) -> bool:
+    process.poll()  # it counts until it is reaped
+    return bool(descendants.find(process.pid)) or _group_alive(process)
+
+
 def _group_alive(process: subprocess.Popen[bytes]) -> bool:
-    if process.poll() is not None:
-        # The first process of a container inherits the orphans, which count until they are reaped.
-        with contextlib.suppress(ChildProcessError):
-            os.waitpid(-process.pid, os.WNOHANG)
     try:
         os.killpg(process.pid, 0)
     except ProcessLookupError:

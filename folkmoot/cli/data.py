@@ -14,7 +14,7 @@ import click
 
 from folkmoot.cli.argument_types import KEY, NAME, SECONDS, Whole, bytes_of
 from folkmoot.cli.exits import Absent, ExitCode
-from folkmoot.cli.options import DataCommand, Options
+from folkmoot.cli.options import VERBATIM, DataCommand, Options
 from folkmoot.cli.resources import look_up, tell_if_absent
 
 if TYPE_CHECKING:
@@ -138,6 +138,7 @@ def set_(
         revision = await target.set(
             key, content, ttl=ttl, if_version=if_version, timeout=options.timeout
         )
+        options.applied = "yes"
         if doubt:
             options.notice(f"{key!r} is {doubt}")
         options.out.revision({"key": key, "revision": revision})
@@ -147,8 +148,9 @@ def set_(
 
 
 def value_of(word: str) -> bytes:
-    """What is meant by VALUE: itself, or with "-" what comes in on standard input."""
-    return sys.stdin.buffer.read() if word == "-" else bytes_of(word)
+    """What is meant by VALUE: itself, or with a "-" not behind `--` what is on standard input."""
+    is_verbatim = click.get_current_context().meta.get(VERBATIM)
+    return sys.stdin.buffer.read() if word == "-" and not is_verbatim else bytes_of(word)
 
 
 @click.command("del", cls=DataCommand)
@@ -166,6 +168,7 @@ def delete(options: Options, if_version: int | None, map_name: str, key: str) ->
         )
         if revision is None:
             raise await _absent(cluster, options, map_name, key)
+        options.applied = "yes"
         options.out.revision({"key": key, "revision": revision})
         return ExitCode.OK
 
@@ -324,6 +327,7 @@ def counter(options: Options, name: str, action: str, number: int | None) -> int
             value = await found.get(timeout=options.timeout)
             if not value:
                 await tell_if_absent(cluster, options, "counter", name)
+        options.applied = "no" if action == "get" else "yes"
         options.out.show({"name": name, "value": value}, str(value))
         return ExitCode.OK
 

@@ -44,7 +44,7 @@ class ExitCode(enum.IntEnum):
     GRANT_LOST = 79
     """The lock or the leadership was lost while the command ran; the command was stopped."""
     OUTCOME_UNKNOWN = 80
-    """Sent, and no answer came: it was applied once or not at all."""
+    """Sent, and no answer came: it was applied once or not at all. Or it failed after a change."""
     NOT_EXECUTABLE = 126
     NOT_FOUND = 127
     INTERRUPTED = 130
@@ -76,6 +76,10 @@ class NotExecutable(errors.FolkmootError):
     """The program to run is there, but it cannot be run."""
 
     code = "command_not_executable"
+
+
+class TooLong(NotExecutable):
+    """The program cannot be run with arguments or variables that are so long."""
 
 
 class ServerDied(errors.FolkmootError):
@@ -166,6 +170,22 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
             yield from leaves(inner)
     else:
         yield error
+
+
+def after_change(failure: Failure, applied: errors.Applied) -> Failure:
+    """The failure of a command that had `applied` its change, or maybe a part of it, before.
+
+    Its own exit code and hint would say that nothing has changed, and that repeating is safe.
+    """
+    if applied == "no":
+        return failure
+    done = "the change was made" if applied == "yes" else "a part of the change was made"
+    return failure._replace(
+        exit_code=ExitCode.OUTCOME_UNKNOWN,
+        message=f"{failure.message}; before that, {done}",
+        hint="look before you repeat it",
+        applied=applied,
+    )
 
 
 def failure_of(error: BaseException) -> Failure | None:

@@ -179,4 +179,5 @@ def _add_key(options: Options, file: Path, before: bytes) -> None:
             new.unlink(missing_ok=True)
         files.sync_dir()
     data = {"file": str(file), "key": key.id, "public_key": str(key.public)}
+    options.applied = "yes"
     options.out.show(data, f"{file}: the current key is {key.id}")

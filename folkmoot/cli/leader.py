@@ -60,6 +60,7 @@ async def _transfer(options: Options, node: int) -> int:
     if node != before.node_id:
         address = before.client_address
         await ask(address, "transfer_leader", node, timeout_s=options.timeout)
+        options.applied = "maybe"
         with anyio.move_on_after(options.timeout):
             while True:
                 await anyio.sleep(POLL_INTERVAL_S)
@@ -71,6 +72,7 @@ async def _transfer(options: Options, node: int) -> int:
         from folkmoot.core.errors import Unavailable
 
         raise Unavailable(f"leadership did not move within {options.timeout:g} s")
+    options.applied = "yes"
     return _print(options, found, view)
 
 

@@ -285,6 +285,7 @@ def run_under(
     Not `in_front`, the command has the terminal only once it asks for it: Ctrl-C is for us.
     """
     from folkmoot.cli import child, running
+    from folkmoot.cli.blocked_output import stderr_aside
     from folkmoot.cli.connect import connected
 
     child.find(command)
@@ -305,4 +306,5 @@ def run_under(
         async with connected(options, config, within_s) as cluster:
             return await guarded(cluster, run, signals)
 
-    return running.run(main)
+    with stderr_aside():  # the loop ends the command when the grant is lost: it must never wait
+        return running.run(main)

@@ -201,6 +201,7 @@ def quarantine(options: Options, directory: Path, index: int, resource: int, cal
     is_new = mark(options, directory, index, resource, call)
     data = {"directory": str(directory), "index": index, "resource_id": resource, "new": is_new}
     done = "marked" if is_new else "was marked already"
+    options.applied = "yes"
     options.out.show(data, f"{directory}: {done}")
     options.notice("do the same for every other member, then start them all")
     return ExitCode.OK

@@ -169,6 +169,7 @@ async def _change(options: Options, change: Change) -> int:
         entry = await _begin(options, view, change)
         view = await _until(options, lambda row: row["node_id"] == change.node, change.done, entry)
         if _entry(view) >= entry:
+            options.applied = "yes"
             return _show(options, view)
         options.notice("another leader came, and knows nothing of it: it is asked, too")
 
@@ -254,6 +255,7 @@ async def _add(options: Options, address: str, replaces: int | None, *, reader: 
     view = await _until(options, is_meant, is_done)
     if sum(bool(row["voter"]) for row in _rows(view)) == 2:
         options.notice("with two voters, nothing can be written while one is down: add a third")
+    options.applied = "yes"
     return _show(options, view)
 
 

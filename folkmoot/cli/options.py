@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -15,10 +16,13 @@ if TYPE_CHECKING:
     from folkmoot.cli.output import Output
     from folkmoot.cluster import Cluster
     from folkmoot.config_sources import Given, Loaded
+    from folkmoot.core.errors import Applied
 
 URL_VARIABLE = "FOLKMOOT_URL"
 DEFAULT_URL = "folkmoot://127.0.0.1:7400"
 DEFAULT_TIMEOUT_S = 10.0
+VERBATIM = "folkmoot.verbatim"
+"""In the `meta` of a DataCommand's context: whether its last argument stands behind `--`."""
 
 
 class Options:
@@ -35,6 +39,9 @@ class Options:
         """Stands in the place of FOLKMOOT_TLS_DIRECTORY; empty: as if that were not set."""
         self.past: Cluster | None = None
         """What is asked in the place of a cluster (`folkmoot log replay`)."""
+        self.applied: Applied = "no"
+        """What the command has changed so far: "maybe" is a part. It says so after each write, for
+        whatever fails later, be it only the output, must not be told as if nothing had happened."""
         self._output: Output | None = None
 
     @property
@@ -71,7 +78,7 @@ class Options:
     def notice(self, text: str) -> None:
         """Tell something that is no result and no error, on standard error; with --json nothing."""
         if not self.json:
-            click.echo(f"folkmoot: {typed(text)}", err=True)
+            sys.stderr.write(f"folkmoot: {typed(text)}\n")
 
     def load(self, flags: Mapping[str, Given] | None = None) -> Loaded:
         """Read the file of --config (if any) and the environment, and put `flags` above them.
@@ -207,7 +214,9 @@ class DataCommand(CliCommand):
         for word in words:
             name, has_value, _ = word.partition("=")
             if word == "--":
-                arguments += words
+                verbatim = list(words)
+                ctx.meta[VERBATIM] = bool(verbatim)
+                arguments += verbatim
             elif name not in takes_value:
                 arguments.append(word)
             else:
@@ -236,7 +245,9 @@ class GuardCommand(CliCommand):
             if option in takes_value:
                 if takes_value[option] and not has_value:
                     next(words, None)
-            elif word.startswith("-"):
+            elif takes_value.get(word[:2]):
+                continue  # a short one with its value: -n3
+            elif word.startswith("-") and word != "-":
                 break  # it is there, or click says what is wrong
             elif has_name:
                 args = [*args[:position], "--", *args[position:]]

@@ -91,6 +91,7 @@ def recover(
     directory = to or directory
     data = {"directory": str(directory), "before": str(kept)}
     text = f"{directory} is the first member of a new cluster; what was there is in {kept}"
+    options.applied = "yes"
     options.out.show(data, text if options.out.is_terminal else "\t".join(data.values()))
     if held_s:
         options.notice(
@@ -235,6 +236,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
     said = ""
     while True:
         left = await ask(found.client_address, "drain", not undo, timeout_s=options.timeout)
+        options.applied = "maybe"
         if undo or not (left["sessions"] or left["leads"]):
             break
         text = f"{left['sessions']} sessions are left" + (", and it leads" if left["leads"] else "")
@@ -251,5 +253,6 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
             f"member {node} is drained. DO NOT stop it: of {len(voters)} voters only {others} "
             "would be left, no majority"
         )
+    options.applied = "yes"
     options.out.show({"node_id": node, "drained": not undo}, text)
     return ExitCode.OK

@@ -20,6 +20,7 @@ from folkmoot.cli.options import NoCommand
 
 if TYPE_CHECKING:
     from folkmoot.cli.exits import Failure
+    from folkmoot.core.errors import Applied
 
 CLOSED_PIPE = 128 + signal.SIGPIPE
 """The exit code of a command whose reader has gone, as that of any other program."""
@@ -41,8 +42,8 @@ def open_missing_streams() -> None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open as long as we run
 
 
-def report(error: BaseException, *, as_json: bool, debug: bool) -> int:
-    """Print what went wrong; return the exit code."""
+def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied = "no") -> int:
+    """Print what went wrong; return the exit code. `applied`: see `Options.applied`."""
     from folkmoot.cli import exits
 
     found = list(exits.leaves(error))
@@ -54,7 +55,7 @@ def report(error: BaseException, *, as_json: bool, debug: bool) -> int:
     else:
         failure = _misuse(error) or exits.failure_of(error)
         traceback = _traceback(error) if debug or failure is None else ""
-        failure = failure or _bug(error)
+        failure = exits.after_change(failure or _bug(error), applied)
         with contextlib.suppress(OSError):  # there is no terminal left to tell
             if isinstance(error, NoCommand) and error.ctx is not None and not as_json:
                 print(error.ctx.get_help(), file=sys.stderr)

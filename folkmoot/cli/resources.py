@@ -71,12 +71,16 @@ def unlock(options: Options, name: str) -> int:
         elif info is not None and info.type_name in ("read_write_lock", "semaphore"):
             shared: Any = getattr(cluster, info.type_name)(name)
             holders = (await shared.describe(timeout=options.timeout)).holders
-            tokens = [one.token for one in holders if await shared.evict(one.token)]
+            for holder in holders:
+                if await shared.evict(holder.token):
+                    tokens.append(holder.token)
+                    options.applied = "maybe"
         elif info is not None:
             token = await cluster.lock(name).break_lock(timeout=options.timeout)
             tokens = [] if token is None else [token]
         if not tokens:
             raise Absent(f"the lock {name!r} is free")
+        options.applied = "yes"
         for one in tokens:
             options.out.show({"name": name, "token": one}, str(one))
         return ExitCode.OK
@@ -180,6 +184,7 @@ def delete(options: Options, name: str) -> int:
     async def use(cluster: Cluster) -> int:
         if not await cluster.delete(name, timeout=options.timeout):
             raise Absent(f"there is no resource {name!r}")
+        options.applied = "yes"
         options.out.show({"deleted": name}, f"deleted {name}" if options.out.is_terminal else "")
         return ExitCode.OK
 

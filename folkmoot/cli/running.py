@@ -12,9 +12,12 @@ import select
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from types import FrameType
 
 import anyio
 from anyio.abc import TaskStatus
+
+from folkmoot.cli import blocked_output
 
 HANDLED = (
     signal.SIGTERM,
@@ -65,17 +68,34 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
             stopped.append(number)
             tasks.cancel_scope.cancel()
 
+        def heed_while_writing(number: int) -> None:
+            """The loop, which would take the signal, does not turn while a write waits."""
+            wake_loop = signal.getsignal(number)
+
+            def handle(number: int, frame: FrameType | None) -> None:
+                if signals.deliver is stop:
+                    blocked_output.give_up_soon()
+                if callable(wake_loop):
+                    wake_loop(number, frame)
+
+            signal.signal(number, handle)
+
         code = 0
         signals = Signals(stop)
         async with anyio.create_task_group() as tasks:
             await tasks.start(signals.run)
+            for number in heeded(HANDLED):
+                heed_while_writing(number)
             if is_stream:
                 tasks.start_soon(_wait_for_reader_to_go, stop)
             code = await main(signals)
             tasks.cancel_scope.cancel()
         return 128 + stopped[0] if stopped else code
 
-    return anyio.run(until_stopped)
+    try:
+        return anyio.run(until_stopped)
+    finally:
+        blocked_output.stop_giving_up()
 
 
 async def _wait_for_reader_to_go(stop: Callable[[int], None]) -> None:

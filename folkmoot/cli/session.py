@@ -81,6 +81,7 @@ def end(options: Options, session_id: int) -> int:
         )
         if not has_ended:
             raise _absent(session_id)
+        options.applied = "yes"
         text = f"ended session {session_id}: its locks pass on when its timeout is over"
         options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
         return ExitCode.OK

@@ -118,6 +118,7 @@ def save(
             text += f", encrypted for key {data['key']}"
     else:
         text = f"{file}\t{data['index']}\t{data['size_bytes']}"
+    options.applied = "yes"
     options.out.show(data, text)
     for left in saved.left_out:
         options.notice(f"left out: {left}")
@@ -255,5 +256,6 @@ def restore(
             f"epoch {data['epoch']}, {data['resources']} resources; "
             f"{data['sessions_ended']} sessions will have ended"
         )
+    options.applied = "yes"
     options.out.show(data, text)
     return ExitCode.OK

@@ -47,6 +47,7 @@ def pub(options: Options, type_: Type | None, raw: bool, topic: str, message: st
             doubt = "" if type_ or values.known else values.doubt(typed, content)
             target = cluster.topic(topic, codec=values.codec)
         revision = await target.publish(content, timeout=options.timeout)
+        options.applied = "yes"
         if doubt:
             options.notice(f"the message is {doubt}")
         options.out.revision({"topic": topic, "revision": revision})

@@ -12,7 +12,7 @@ import click
 
 from folkmoot.cli.argument_types import NAME, SECONDS, Number, Whole
 from folkmoot.cli.data import type_option, value_of
-from folkmoot.cli.exits import Absent, ExitCode
+from folkmoot.cli.exits import Absent, ExitCode, NotExecutable, TooLong
 from folkmoot.cli.lock_and_elect import (
     Run,
     Times,
@@ -89,6 +89,7 @@ def put(
         item = await target.put(
             content, priority=priority, delay=delay, key=key, timeout=options.timeout
         )
+        options.applied = "yes"
         doubt = "" if type_ else values.doubt(typed, content)
         if doubt:
             options.notice(f"the item is {doubt}")
@@ -151,8 +152,6 @@ def work(
     """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
-        from folkmoot.cli.exits import NotExecutable
-
         items = cluster.queue(name, codec="bytes", retry_delay=retry_delay)
         if codec is None:
             await _check_is_msgpack(cluster, options, name)
@@ -168,13 +167,18 @@ def work(
                 async with task:
                     try:
                         code = await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
-                    except (NotExecutable, ValueError) as error:  # unreadable, too long, a 0 byte
+                    except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
                         code = ExitCode.NOT_EXECUTABLE
                         options.notice(f"item {task.id} cannot be handed over: {error}")
-                    if code and not signals.told_to_end:
-                        await task.fail(reason=f"exit code {code}")
-                    elif code:
+                    except NotExecutable:  # no fault of the item, and all others would fail alike
                         await task.put_back()
+                        raise
+                    if code and signals.told_to_end:
+                        await task.put_back()
+                        options.notice(f"item {task.id} was put back")
+                        return code
+                    if code:
+                        await task.fail(reason=f"exit code {code}")
             except TaskLost as lost:
                 if once:
                     raise
@@ -270,11 +274,9 @@ def dead(
         if missing:
             raise Absent(f"{', '.join(map(str, missing))}: no such item has failed for good")
         found = [one for one in found if one.id in ids or not ids]
-        for one in found:
-            if retry:
-                await items.retry(one, timeout=options.timeout)
-            elif discard:
-                await items.discard(one, timeout=options.timeout)
+        for one in found if retry or discard else ():
+            await (items.retry if retry else items.discard)(one, timeout=options.timeout)
+            options.applied = "yes" if one is found[-1] else "maybe"
         return found
 
     return _list(options, name, codec, use)
@@ -413,11 +415,14 @@ def latch(options: Options, limit: float | None, name: str, action: str, number:
                 options.notice(str(error))
                 return ExitCode.NOT_GRANTED
             return ExitCode.OK
+        left = number
         if action == "set":
             await found.reset(number or 0, timeout=options.timeout)
         elif action == "down":
-            await found.count_down(1 if number is None else number, timeout=options.timeout)
-        left = await found.count(timeout=options.timeout)
+            left = await found.count_down(1 if number is None else number, timeout=options.timeout)
+        else:
+            left = await found.count(timeout=options.timeout)
+        options.applied = "no" if action == "get" else "yes"
         options.out.show({"name": name, "left": left}, "not set yet" if left is None else str(left))
         return ExitCode.OK
 

@@ -43,6 +43,12 @@ def test_the_options_of_a_guarded_command_are_its_own(name: str, words: str, gua
         assert found["wait"] == (5.0 if "5" in words else None)
 
 
+@pytest.mark.parametrize("words", ["s -n3", "-n3 s", "-n 3 -"])
+def test_they_are_its_own_behind_a_short_option_with_its_value(words: str) -> None:
+    found = parsed("semaphore", *words.split(), "echo", "a", "--json", "b")
+    assert (found["permits"], found["command"]) == (3, ("echo", "a", "--json", "b"))
+
+
 @pytest.mark.parametrize("words", ["nightly --tiemout 5 ls", "--tiemout 5 nightly ls"])
 def test_an_option_before_the_guarded_command_is_ours(words: str) -> None:
     with pytest.raises(click.UsageError, match=r"--tiemout"):

@@ -205,3 +205,45 @@ async def test_nothing_of_its_group_outlives_it(tmp_path: Path, ending: str) -> 
 async def test_what_it_leaves_behind_has_time_to_finish(tmp_path: Path) -> None:
     await run(f"(sleep 0.2; echo done > {tmp_path}/late) &")
     assert (tmp_path / "late").read_text() == "done\n"
+
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere only its group is known")
+
+
+@on_linux
+@pytest.mark.parametrize("leaves", ["setpgid(0, 0)", "setsid()"])
+async def test_descendants_outside_its_group_are_ended_too(tmp_path: Path, leaves: str) -> None:
+    """Reproduces `timeout 60 job`, which ran on under another's lock."""
+    job = (
+        f"import os, signal, time; os.{leaves}; signal.signal(15, signal.SIG_IGN); "
+        "print(os.getpid(), flush=True); time.sleep(20)"
+    )
+    script = f"{sys.executable} -c '{job}' > {tmp_path}/pid; echo done"
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(lambda: run(script, grace_s=0.2))
+        pid = int(await wait_for(tmp_path / "pid"))
+        tasks.cancel_scope.cancel()
+    assert is_gone(pid)
+
+
+@on_linux
+async def test_an_orphan_outside_its_group_is_waited_for(tmp_path: Path) -> None:
+    late = f"echo > {tmp_path}/ready; sleep 0.3; echo > {tmp_path}/late"
+    await run(f"timeout 9 sh -c '{late}' & until [ -e {tmp_path}/ready ]; do sleep 0.01; done")
+    assert (tmp_path / "late").exists()
+
+
+@on_linux
+async def test_a_daemon_is_let_go(tmp_path: Path) -> None:
+    await run(f"setsid -f sh -c 'echo $$ > {tmp_path}/pid; exec sleep 20'", stop_timeout_s=2)
+    pid = int(await wait_for(tmp_path / "pid"))
+    assert not is_gone(pid)
+    os.kill(pid, signal.SIGKILL)
+    os.waitpid(pid, 0)  # noqa: ASYNC222
+
+
+@on_linux
+async def test_its_orphans_are_reaped_while_it_runs(tmp_path: Path) -> None:
+    orphan = f"(true & echo $! > {tmp_path}/pid)"
+    with anyio.fail_after(10):
+        await run(f"{orphan}; while [ -e /proc/$(cat {tmp_path}/pid) ]; do sleep 0.1; done")

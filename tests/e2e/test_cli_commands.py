@@ -1,8 +1,10 @@
 """Every command against a real cluster of three servers."""
 
 import contextlib
+import io
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -21,6 +23,9 @@ import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.core.errors import Unavailable
+from folkmoot.primitives.latch import Latch
+from folkmoot.primitives.queue import Queue
 
 pytestmark = pytest.mark.e2e
 
@@ -66,12 +71,13 @@ def start(cluster: LocalCluster) -> Iterator[Start]:
     """Start a command line as a process, which does not outlive the test."""
     with contextlib.ExitStack() as stack:
 
-        def start(*arguments: str) -> subprocess.Popen[str]:
+        def start(*arguments: str, **more: Any) -> subprocess.Popen[str]:
             process = stack.enter_context(
                 subprocess.Popen(
                     [sys.executable, "-m", "folkmoot.cli", "--url", cluster.url, *arguments],
                     stdout=subprocess.PIPE,
                     text=True,
+                    **more,
                 )
             )
             stack.callback(process.kill)
@@ -621,3 +627,121 @@ def test_a_session_is_shown_and_ended(
     for done in run(*end), run(*show):
         assert (done.code, done.out) == (ExitCode.REFUSED, "")
         assert f"there is no session {number}" in done.err
+
+
+@pytest.mark.parametrize("reader", ["stalls", "has gone"])
+def test_a_command_is_guarded_whatever_becomes_of_warnings(start: Start, reader: str) -> None:
+    """Reproduces two holders: the loop that was to end the command waited for standard error."""
+    reading, writing = os.pipe()
+    with open(reading, "rb") as pipe, open(writing, "wb") as errors:
+        if reader == "has gone":
+            pipe.close()
+        while reader == "stalls" and select.select([], [errors], [], 0)[1]:
+            os.write(writing, bytes(select.PIPE_BUF))
+        # What is left behind is warned of, and then ended.
+        job = "(trap 'echo ended; exit' TERM; echo; sleep 20 & wait) 2>&- & sleep 0.2; exit 7"
+        holder = start("lock", reader, "--stop-timeout", "0.5", "sh", "-c", job, stderr=errors)
+        assert holder.communicate(timeout=15)[0] == "\nended\n"
+        assert holder.returncode == 7
+
+
+def test_a_stream_obeys_sigterm_while_its_pipe_is_full(run: Run, start: Start) -> None:
+    run("set", "wide", "k", "x" * 300_000)
+    watch = start("watch", "wide", "--initial")
+    assert watch.stdout is not None
+    assert watch.stdout.read(100)  # it is within the write of that value
+    watch.terminate()
+    assert watch.wait(10) == 128 + signal.SIGTERM
+
+
+def test_a_command_inherits_descriptors(start: Start) -> None:
+    with open(os.devnull) as given:
+        look = ("test", "-e", f"/dev/fd/{given.fileno()}")
+        assert start("lock", "given", *look, pass_fds=[given.fileno()]).wait(20) == 0
+
+
+def test_its_exit_code_is_known_though_sigchld_was_ignored(start: Start) -> None:
+    def ignore() -> None:
+        signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+
+    assert start("lock", "ignored", "sh", "-c", "exit 7", preexec_fn=ignore).wait(20) == 7
+
+
+@pytest.mark.parametrize(
+    ("write", "read"),
+    [
+        ("set dash k", "get dash k"),
+        ("queue put dashes", "queue next dashes"),
+        ("pub dashed", "sub dashed --since 0 --count 2"),
+    ],
+)
+def test_a_minus_behind_two_is_the_value(
+    run: Run, monkeypatch: pytest.MonkeyPatch, write: str, read: str
+) -> None:
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(b"piped")))
+    run(*write.split(), "--", "-")
+    assert sys.stdin.buffer.tell() == 0
+    run(*write.split(), "-")
+    assert "piped" in run(*read.split()).out
+
+
+def test_a_worker_that_cannot_run_its_command_leaves_the_items(run: Run, tmp_path: Path) -> None:
+    script = tmp_path / "no shebang"
+    script.write_text("true\n")
+    script.chmod(0o700)
+    run("queue", "put", "kept", "a")
+    before = run("queue", "next", "kept").out
+    work = ("queue", "work", "kept", "--timeout", "0", "--retry-delay", "0")
+    assert run(*work, str(script)).code == ExitCode.NOT_EXECUTABLE
+    assert run("queue", "next", "kept").out == before
+    stopped = run(*work, "sh", "-c", "kill $PPID; sleep 20")
+    assert stopped.err == f"folkmoot: item {before.split()[0]} was put back\n"
+    assert run("queue", "next", "kept").out == before
+
+
+async def unavailable(*args: object, **options: object) -> None:
+    raise Unavailable("cut off")
+
+
+def test_a_latch_is_not_read_after_a_write(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Latch, "describe", unavailable)
+    assert run("latch", "unread", "set", "3") == Done(0, "3\n", "")
+    assert run("latch", "unread", "down") == Done(0, "2\n", "")
+
+
+def test_a_change_that_fails_halfway_says_so(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    run("queue", "put", "half", "a")
+    run("queue", "put", "half", "b")
+    run("queue", "work", "half", "--timeout", "0.2", "--retry-delay", "0", "false")
+    discard = Queue.discard
+
+    async def once(*args: Any, **options: Any) -> None:
+        await discard(*args, **options)
+        monkeypatch.setattr(Queue, "discard", unavailable)
+
+    monkeypatch.setattr(Queue, "discard", once)
+    for code, applied in ((ExitCode.OUTCOME_UNKNOWN, "maybe"), (ExitCode.UNAVAILABLE, "no")):
+        done = run("--json", "queue", "dead", "half", "--discard")
+        assert (done.code, json.loads(done.err)["error"]["applied"]) == (code, applied)
+
+
+def test_a_change_is_applied_though_its_output_fails(
+    run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    def full(*args: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    def outcome(words: str) -> tuple[int, str]:
+        done = run("--json", *words.split())
+        return done.code, json.loads(done.err)["error"]["applied"]
+
+    monkeypatch.setattr("folkmoot.cli.output.Output.line", full)
+    for words in (
+        *("counter f1 add", "counter f1 set 2", "latch f2 set 2", "latch f2 down", "pub f3 m"),
+        *("set f4 k v", "del f4 k", "queue put f5 a", "resource delete f5"),
+        *("drain 1 --undo"),
+        *(f"keyring init {tmp_path}/keys", f"snapshot save {tmp_path}/backup"),
+    ):
+        assert outcome(words) == (ExitCode.OUTCOME_UNKNOWN, "yes"), words
+    for words in ("counter f1", "latch f2", "ls"):
+        assert outcome(words) == (ExitCode.STORAGE, "no"), words
