@@ -646,10 +646,11 @@ def test_a_command_is_guarded_whatever_becomes_of_warnings(start: Start, reader:
 
 
 def test_a_stream_obeys_sigterm_while_its_pipe_is_full(run: Run, start: Start) -> None:
-    run("set", "wide", "k", "x" * 300_000)
+    for key in "ab":  # unbuffered, a signal cuts one write short
+        run("set", "wide", key, "x" * 300_000)
     watch = start("watch", "wide", "--initial")
     assert watch.stdout is not None
-    assert watch.stdout.read(100)  # it is within the write of that value
+    assert watch.stdout.read(100)  # it is within the write of the first value
     watch.terminate()
     assert watch.wait(10) == 128 + signal.SIGTERM
 
@@ -739,7 +740,7 @@ def test_a_change_is_applied_though_its_output_fails(
     for words in (
         *("counter f1 add", "counter f1 set 2", "latch f2 set 2", "latch f2 down", "pub f3 m"),
         *("set f4 k v", "del f4 k", "queue put f5 a", "resource delete f5"),
-        *("drain 1 --undo"),
+        "drain 1 --undo",
         *(f"keyring init {tmp_path}/keys", f"snapshot save {tmp_path}/backup"),
     ):
         assert outcome(words) == (ExitCode.OUTCOME_UNKNOWN, "yes"), words
