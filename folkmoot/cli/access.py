@@ -226,7 +226,6 @@ def try_out(options: Options, who: str, what: str, action: str) -> int:
         raise UsageError(f"{who} is no client: a server may ask for the status and join, no more")
 
     async def use(directory: _Directory) -> int:
-        options.applied = "yes"
         policy = await directory.policy()
         rights = policy.by_rules(who)
         is_allowed = action in rights.on(what)

@@ -68,7 +68,7 @@ async def run_guarded(
     before = signals.deliver
     with Terminal() as terminal, Descendants() as descendants:
         try:
-            process = _start(command, variables)
+            process = _start(command, {**variables, **terminal.variables})
         except OSError as error:
             kind = TooLong if error.errno == errno.E2BIG else NotExecutable
             raise kind(f"{command[0]}: {error.strerror}") from None

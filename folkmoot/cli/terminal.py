@@ -14,6 +14,11 @@ import stat
 from contextlib import ExitStack, suppress
 from typing import Self
 
+AROUND = "_FOLKMOOT_PROCESS_GROUPS"
+"""In a command's environment: the groups of all `folkmoot` that it runs under. One that runs in
+there is never stopped either, so it cannot ask them for the terminal, and takes it.
+"""
+
 
 class Terminal:
     """The controlling terminal, if there is one: entered before the command is started."""
@@ -23,6 +28,12 @@ class Terminal:
         self._command = 0
         """Its process group, once it runs."""
         self._undo = ExitStack()
+        self._ours = [*os.environ.get(AROUND, "").split(), str(os.getpgrp())]
+
+    @property
+    def variables(self) -> dict[str, str]:
+        """For the command's environment."""
+        return {AROUND: " ".join(self._ours)}
 
     def __enter__(self) -> Self:
         with suppress(OSError):
@@ -53,7 +64,7 @@ class Terminal:
 
     def give(self) -> bool:
         """Give it to the command, and tell whether that has it: not from the background."""
-        if self._owner() not in (os.getpgrp(), self._command):
+        if not self.is_given and str(self._owner()) not in self._ours:
             return False
         self._pass_to(self._command)
         return True

@@ -21,9 +21,11 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
+
+from apscheduler.events import EVENT_JOB_MODIFIED
 
 import folkmoot.sync
 from folkmoot.core.errors import PASSING, ClosedError, FolkmootError, NotHeld
@@ -34,6 +36,10 @@ LOOK_S = 0.5
 """So often a scheduler is looked at: once it is shut down, another process leads."""
 RETRY_S = 1.0
 """Pause before the cluster is asked again for what it could not do."""
+CLAIMED_MAX = 1000
+"""So many jobs that are due together are claimed by one write."""
+SLOW_S = 0.25
+"""Where that takes longer, they count as due so much later."""
 KEPT_S = 400 * 24 * 3600.0
 """So long the last run is known of a job that may be late without a limit: a yearly one, too."""
 CLOCKS_S = 3600.0
@@ -50,6 +56,7 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     """
     runs = _Runs(cluster.map(f"{name}/runs", float))
     _come_before_jobs(scheduler, runs)
+    scheduler.add_listener(lambda event: runs.modified.add(event.job_id), EVENT_JOB_MODIFIED)
     scheduler.start(paused=True)
 
     def lead(term: folkmoot.sync.Term[Any]) -> None:
@@ -105,44 +112,56 @@ class _Runs:
         self._last = last
         self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
         """With what the leaders before it wrote. Not this one: two jobs may have one key."""
+        self.modified: set[str] = set()
+        """The ids of the jobs that the application has changed under this leadership."""
         self.claimed: list[datetime] = []
         """The times of the job that `claim_each` has yielded last."""
         self.was_refused = False
 
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
-        self._reign = term, dict(self._last.items())
+        self._reign, self.modified = (term, dict(self._last.items())), set()
 
     def claim_each(self, jobs: list[Any], now: datetime) -> Iterator[Any]:
-        """Yield the jobs, each claimed just before, up to the first that cannot be."""
-        for job in jobs:
-            times = job._get_run_times(now)  # noqa: SLF001
+        """Yield the jobs, each claimed before, up to the first that cannot be."""
+        for start in range(0, len(jobs), CLAIMED_MAX):
             try:
-                self.claimed = self._claim(job, times[-1:] if job.coalesce else times)
+                claimed = self._claim(jobs[start : start + CLAIMED_MAX], now)
             except FolkmootError as error:
-                logger.warning("job %s is not begun now, and stays due: %s", job, error)
+                logger.warning("job %s is not begun now, and stays due: %s", jobs[start], error)
                 self.was_refused = True
                 return
-            yield job
+            # The executor would take a job that has waited for a slow claim for one that is missed.
+            waited = datetime.now(now.tzinfo) - now  # noqa: TID251 - APScheduler goes by it
+            late = waited if waited.total_seconds() > SLOW_S else timedelta()
+            for job, times in claimed:
+                self.claimed = [one + late for one in times]
+                yield job
 
-    def _claim(self, job: Any, times: list[datetime]) -> list[datetime]:
-        """Return the times for which nobody has run a job, and note that this process does.
+    def _claim(self, jobs: list[Any], now: datetime) -> list[tuple[Any, list[datetime]]]:
+        """Return each job with the times for which nobody has run it; note that this process does.
 
         Raises where this process does not lead.
         """
         if self._reign is None:
             raise NotHeld("this scheduler was resumed, and its process does not lead")
-        (term, before), key = self._reign, _key(job)
-        # Each process counts an interval from its own start, and draws a jitter of its own.
-        interval_s, jitter_s = (
-            getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
-        )
-        done = before.get(key, -math.inf) + max(interval_s / 2, jitter_s)
-        times = [one for one in times if one.timestamp() > done]
-        if times:
-            ttl = min(job.misfire_grace_time or KEPT_S, KEPT_S) + CLOCKS_S
-            self._last.set(key, times[-1].timestamp(), ttl=ttl, fence=term)
-        return times
+        term, before = self._reign
+        claimed = [(job, self._times(job, now, before)) for job in jobs]
+        if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
+            ttl = max(min(job.misfire_grace_time or KEPT_S, KEPT_S) for job in jobs) + CLOCKS_S
+            self._last.set_many(last, ttl=ttl, fence=term)
+        return claimed
+
+    def _times(self, job: Any, now: datetime, before: dict[str, float]) -> list[datetime]:
+        """Return the times for which a job is due, and no leader before has run it."""
+        times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
+        if job.id not in self.modified:  # else its time may be meant as it is: "run now"
+            # Each process counts an interval from its own start, and draws a jitter of its own.
+            interval_s, jitter_s = (
+                getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
+            )
+            done += max(interval_s / 2, jitter_s)
+        return [one for one in (times[-1:] if job.coalesce else times) if one.timestamp() > done]
 
 
 class _Executor:

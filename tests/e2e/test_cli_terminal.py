@@ -119,3 +119,10 @@ def test_ctrl_c_ends_a_busy_worker(shell: Shell, name: str, before: str, code: i
     shell.expect("42\r")
     shell.type("\x03")
     shell.expect(f"status {code} ")
+
+
+def test_a_command_under_two_locks_in_a_pipeline_gets_the_terminal(shell: Shell) -> None:
+    job = "sh -c 'read a; echo $((a*7))'"
+    shell.type(f"{FOLKMOOT} lock outer -- {FOLKMOOT} lock inner -- {job} | cat\n6\n")
+    shell.expect("42\r")
+    shell.expect("status 0")

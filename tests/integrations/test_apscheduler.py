@@ -80,7 +80,7 @@ def test_the_next_leader_runs_what_was_missed_and_nothing_again(trigger: str) ->
         assert ran.empty()
 
 
-@pytest.mark.parametrize("fails", ["set", "items"])
+@pytest.mark.parametrize("fails", ["set_many", "items"])
 def test_a_job_that_could_not_be_claimed_stays_due(
     monkeypatch: pytest.MonkeyPatch, fails: str
 ) -> None:
@@ -105,3 +105,47 @@ def test_a_job_that_could_not_be_claimed_stays_due(
             scheduler.get_jobs()  # waits for the round, which a shutdown would disturb
             scheduler.shutdown()
     assert ran.empty()
+
+
+def test_jobs_that_are_due_together_all_run_though_the_write_is_slow(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Reproduces 300 of 500 that were missed, as each waited for the writes of those before it."""
+    write, writes = folkmoot.sync.Map.set_many, []
+
+    def slowly(*args: Any, **options: Any) -> None:
+        writes.append(threading.Event().wait(3.1))
+        write(*args, **options)
+
+    monkeypatch.setattr(folkmoot.sync.Map, "set_many", slowly)
+    ran: queue.Queue[int] = queue.Queue()
+    scheduler = BackgroundScheduler(job_defaults={"misfire_grace_time": 3})
+    with folkmoot.sync.open("memory://") as cluster:
+        for number in range(20):
+            scheduler.add_job(ran.put, args=[number], id=str(number))
+        only_one(scheduler, cluster, "many")
+        try:
+            assert {ran.get(timeout=10) for _ in range(20)} == set(range(20))
+        finally:
+            scheduler.pause()
+            scheduler.get_jobs()
+            scheduler.shutdown()
+    assert len(writes) == 1
+
+
+def test_a_job_that_is_told_to_run_now_does_so_under_the_next_leader_too() -> None:
+    ran: queue.Queue[str] = queue.Queue()
+    with folkmoot.sync.open("memory://") as cluster:
+        for _ in range(2):
+            scheduler = BackgroundScheduler(job_defaults={"misfire_grace_time": 3600})
+            job = scheduler.add_job(ran.put, "interval", ["daily"], id="daily", hours=24)
+            scheduler.add_job(ran.put, args=["leads"])
+            only_one(scheduler, cluster, "reports")
+            try:
+                assert ran.get(timeout=10) == "leads"
+                job.modify(next_run_time=datetime.now(UTC))  # noqa: TID251
+                assert ran.get(timeout=10) == "daily"
+            finally:
+                scheduler.pause()
+                scheduler.get_jobs()
+                scheduler.shutdown()
