@@ -293,7 +293,7 @@ async def read_own_writes(turn: Turn) -> None:
 
 
 async def clear_map(turn: Turn) -> None:
-    await turn.proxy("map").clear()
+    await turn.cluster.map("map").clear()  # not by a proxy that is kept: it may have been deleted
 
 
 async def write_tree(turn: Turn) -> None:
