@@ -150,8 +150,7 @@ class Subscription(Generic[M]):
         self._resource.unlisten(self)
         others = _OPEN[self._resource]
         others.discard(self)
-        if self._end is None:
-            unsubscribe(self._resource, EVERYTHING, lambda: not others)
+        unsubscribe(self._resource, EVERYTHING, self._end, lambda: not others)
         self._wake()
 
     def restart(self, since: int) -> None:

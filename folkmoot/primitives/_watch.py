@@ -45,6 +45,7 @@ from folkmoot.core.errors import (
     FolkmootError,
     OutcomeUnknown,
     Overloaded,
+    ResourceDeleted,
     SessionExpired,
     StorageFull,
     UsageError,
@@ -175,14 +176,13 @@ class Feed:
         self._filters.add(number, *watch.source.filter)
         return number
 
-    def leave(self, number: int, resource: ResourceHandle, *, is_subscribed: bool) -> None:
+    def leave(self, number: int, resource: ResourceHandle, end: FolkmootError | None) -> None:
         """Remove a watch; unsubscribe where it was the last with its filter."""
         kind, text = self._watches.pop(number).source.filter
         self._filters.drop(number)
         if not self._watches:
             resource.unlisten(self)
-        if is_subscribed:
-            unsubscribe(resource, (kind, text), lambda: not self._filters.has(kind, text))
+        unsubscribe(resource, (kind, text), end, lambda: not self._filters.has(kind, text))
 
     def on_event(self, index: int, kind: str, payload: object) -> None:
         """Hand an event to the watches that it is for."""
@@ -220,9 +220,18 @@ class Feed:
         return [watch for watch in watches if kind in watch.source.events]
 
 
-def unsubscribe(resource: ResourceHandle, which: Filter, is_unused: Callable[[], bool]) -> None:
-    """End a subscription of the session if no reader uses it: also under overload."""
-    if is_unused():
+def unsubscribe(
+    resource: ResourceHandle,
+    which: Filter,
+    end: FolkmootError | None,
+    is_unused: Callable[[], bool],
+) -> None:
+    """End a subscription of the session if no reader uses it: also under overload.
+
+    `end` is what has ended the reader, if anything. After a deletion there may be one all the same:
+    a first `subscribe` goes by name, and makes the resource anew.
+    """
+    if is_unused() and (end is None or isinstance(end, ResourceDeleted)):
         with suppress(UsageError):  # in a fork, which has none
             resource.insist(SubscribedMachine.unsubscribe, *which, is_needed=is_unused)
 
@@ -310,7 +319,7 @@ class Watch(Generic[C]):
             return
         self._is_open = False
         self._buffer.clear()
-        self._feed.leave(self._number, self._resource, is_subscribed=self._end is None)
+        self._feed.leave(self._number, self._resource, self._end)
         self._wake()
 
     @property

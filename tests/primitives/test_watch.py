@@ -168,7 +168,6 @@ async def test_what_came_before_the_end_is_read_before_it() -> None:
         for _ in range(2):
             with pytest.raises(ResourceDeleted):
                 await anext(changes)
-    assert "unsubscribe" not in world.resource.issued  # of whom?
 
 
 async def test_a_closed_client_ends_a_watch_that_waits() -> None:
