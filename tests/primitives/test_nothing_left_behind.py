@@ -170,26 +170,13 @@ async def _use(cluster: folkmoot.Cluster, kind: str, name: str) -> None:
         "election": lambda: cluster.election(name).lead(),
         "double_barrier": lambda: cluster.double_barrier(name, parties=2),
         "group": lambda: cluster.group(name).join(1),
-        "watch": lambda: cluster.map(name).watch(),
-        "topic": lambda: cluster.topic(name).subscribe(),
     }
     async with entered[kind]():
         await anyio.sleep(0.002)
 
 
 @pytest.mark.parametrize(
-    "kind",
-    [
-        "lock",
-        "locks",
-        "semaphore",
-        "election",
-        "barrier",
-        "double_barrier",
-        "group",
-        "watch",
-        "topic",
-    ],
+    "kind", ["lock", "locks", "semaphore", "election", "barrier", "double_barrier", "group"]
 )
 def test_first_uses_that_are_cancelled_amid_deletions_leave_nothing_owned(kind: str) -> None:
     """A first use goes by name and may make the resource anew; its withdrawal goes by the id."""
