@@ -96,7 +96,8 @@ class World:
         """Around a guarded body: no more than the whole is held, and tokens grow."""
         if self.plan.has("delete"):  # then what was held before protects nothing
             name = f"{name} #{grant.fence[0]}"
-        me, holders = Holder(user, grant, part, user.stalls), self.holders[name]
+        stalls = user.stalls if grant.held else 0  # it may have stood still since it was entered
+        me, holders = Holder(user, grant, part, stalls), self.holders[name]
         self.tell(f"{user.process.name} holds {part} of {name}, token {grant.token}")
         holders.append(me)
         inside = [one for one in holders if one.is_inside and one.grant.token not in self.evicted]
