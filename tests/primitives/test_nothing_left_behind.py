@@ -694,3 +694,15 @@ def test_what_has_no_condition_refuses_no_transaction_though_it_changes_nothing(
                 transaction.do(a.counter("done").add)
 
     run(program)
+
+
+def test_a_wait_that_is_refused_before_it_is_sent_leaves_no_listener() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        latch = a.latch("l", count=2)
+        await latch.count_down()
+        await a.delete("l")
+        with pytest.raises(folkmoot.ResourceDeleted):
+            await latch.wait()
+        assert not latch._resource.listeners
+
+    run(program)

@@ -525,3 +525,9 @@ def test_quoted_names_inside_other_types_are_resolved(make: Any) -> None:
     thread = make(type("Thread", (), fields))
     values, value = Values[Any](list[thread], bytes_max=lambda: 100), [thread([Comment("a")])]  # type: ignore[valid-type]
     assert values.decode("k", values.encode("k", value)) == value
+
+
+def test_a_class_that_names_an_unknown_type_is_refused_with_that_reason() -> None:
+    order = dataclasses.make_dataclass("Order", [("lines", "list[Nowhere]")])
+    with pytest.raises(UsageError, match="names a type that its module does not define"):
+        Values(order, bytes_max=lambda: 100)
