@@ -11,10 +11,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-import anyio
 import pytest
-
-from folkmoot.cli.processes import local_cluster
 
 pytestmark = [
     pytest.mark.e2e,
@@ -42,14 +39,6 @@ class Shell:
             if select.select([self._terminal], [], [], 0.1)[0]:
                 self._seen += os.read(self._terminal, 4096).decode()
         self._seen = self._seen.partition(text)[2]
-
-
-@pytest.fixture(scope="module")
-def url() -> Iterator[str]:
-    with local_cluster(nodes=1, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30.0)
-        yield servers.url
 
 
 @pytest.fixture

@@ -1,27 +1,16 @@
 """What runs for ever goes on after an error that passes; what has a timeout tells of it."""
 
-from collections.abc import Iterator
 from typing import Any
 
-import anyio
 import pytest
 
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import local_cluster
 from folkmoot.primitives._acquire import Claims
 
 pytestmark = pytest.mark.e2e
-
-
-@pytest.fixture(scope="module")
-def url() -> Iterator[str]:
-    with local_cluster(nodes=1, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30.0)
-        yield servers.url
 
 
 @pytest.fixture
