@@ -19,11 +19,15 @@ fixed size, and refuses what overflows it; we fill that stack with opened lists 
 of 64 small operations this adds half of a bare `unpackb`; a walk over the decoded lists in Python
 would add 1.5, and could not bound the memory. Short data takes a shorter road, where filling the
 stack would be most of the cost.
+
+msgpack interns the keys of dicts. Python 3.12.0 to 3.12.6 never frees what was interned, so there a
+stranger could fill the memory with keys. On such a Python data with a dict is built by `_walk`.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from operator import ne
@@ -157,15 +161,50 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
             data,
             list_hook=None if parts is None else parts.take_list,
             object_pairs_hook=_unique_keys if parts is None else parts.take_pairs,
-            max_map_len=-1 if parts is None else parts_max,
+            max_map_len=0 if _KEYS_LEAK else -1 if parts is None else parts_max,
         )
     except ValueError as error:  # every error of msgpack's that bytes can cause is one
-        raise _malformed(data, error) from error
+        if not (_KEYS_LEAK and "max_map_len" in str(error)):
+            raise _malformed(data, error) from error
+        return _unpack_without_interning(data, parts_max)
     may_be_deep = len(headers) > DEPTH_MAX if headers is not None else not _FILLER
     may_hold_nan = parts is None and (0xCB in data or 0xCA in data) and _may_hold_nan(data)
     if may_be_deep or may_hold_nan:
         _check(value)
     return value
+
+
+def _unpack_without_interning(data: bytes, parts_max: int | None) -> Any:
+    """Do what `unpack` does, six to ten times slower."""
+    parts = _PartCounter(len(data) if parts_max is None else parts_max, _may_hold_nan(data))
+    parser = msgpack.Unpacker(max_buffer_size=len(data), ext_hook=_refuse_extension, max_ext_len=0)
+    parser.feed(data)
+    try:
+        _scan(data)
+        value = _walk(parser, data, parts)
+        if parser.tell() != len(data):
+            raise ValueError("there is extra data behind it")
+    except ValueError as error:
+        raise _malformed(data, error) from error
+    return value
+
+
+def _walk(parser: msgpack.Unpacker, data: bytes, parts: _PartCounter, depth: int = 0) -> Any:
+    """Build the next value of `data`, which is all there. The parser builds only the leaves."""
+    header = data[parser.tell()]
+    if header not in _CONTAINER_HEADERS:
+        return parser.unpack()
+    if depth == DEPTH_MAX:
+        raise ValueError(f"nested more than {DEPTH_MAX} deep")
+    is_list = header in _LIST_HEADERS
+    count = parser.read_array_header() if is_list else 2 * parser.read_map_header()
+    inner = [_walk(parser, data, parts, depth + 1) for _ in range(count)]
+    if is_list:
+        return parts.take_list(inner)
+    keys = inner[::2]
+    if not {str, bytes}.issuperset(map(type, keys)):
+        raise ValueError("a map key is neither str nor bytes")
+    return parts.take_pairs(list(zip(keys, inner[1::2], strict=True)))
 
 
 def is_dict_of(kind: type, value: object) -> bool:
@@ -179,7 +218,7 @@ def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
 
 def _try(data: bytes) -> None:
     """Raise as `unpack` would. Of what is long nothing is kept, which takes half the time."""
-    if len(data) <= _SHORT_BYTES_MAX or not _FILLER or _may_hold_nan(data):
+    if len(data) <= _SHORT_BYTES_MAX or not _FILLER or _KEYS_LEAK or _may_hold_nan(data):
         unpack(data)
         return
     try:
@@ -255,7 +294,7 @@ def elements(data: bytes, position: int) -> Iterator[Any]:
     and one element.
     """
     if len(data) <= _SHORT_BYTES_MAX:
-        found: list[object] = msgpack.unpackb(data)[position]
+        found: list[object] = (unpack if _KEYS_LEAK else msgpack.unpackb)(data)[position]
         return iter(found)
     return _elements(data, position)
 
@@ -267,7 +306,12 @@ def _elements(data: bytes, position: int) -> Iterator[object]:
     for _ in range(position):
         parser.skip()
     for _ in range(parser.read_array_header()):
-        yield parser.unpack()
+        if _KEYS_LEAK:
+            start = parser.tell()
+            parser.skip()
+            yield unpack(data[start : parser.tell()])
+        else:
+            yield parser.unpack()
 
 
 def _scan(data: bytes) -> None:
@@ -367,5 +411,12 @@ def _stack_size() -> int:
     return low if high < 1 << 14 else 0
 
 
+def _keys_leak() -> bool:
+    """Find out whether a key that msgpack has decoded is immortal."""
+    (key,) = msgpack.unpackb(b"\x81\xaeis this freed?\xc0")
+    return hasattr(sys, "getrefcount") and sys.getrefcount(key) > 1 << 20
+
+
+_KEYS_LEAK = _keys_leak()
 _FILLER = _LIST_OF_ONE * max(0, _stack_size() - DEPTH_MAX)
 """Opened lists that leave `DEPTH_MAX` levels of the parser's stack; empty: depth is walked."""

@@ -40,6 +40,12 @@ def anyio_backend() -> tuple[str, dict[str, Any]]:
     return "asyncio", {"use_uvloop": False}
 
 
+@pytest.fixture
+def prompt_compactions(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is deleted becomes room after ten seconds, which is as long as these tests wait."""
+    monkeypatch.setattr(compacting, "ROOM_S", 0.2)
+
+
 async def write_until_refused(
     users: folkmoot.Map[Any], first: int = 0, value: bytes = b"x" * 4000
 ) -> tuple[int, StorageFull]:
@@ -127,6 +133,7 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
         await check_all_there(cluster.map("users"), count + 1, deleted="user-0")
 
 
+@pytest.mark.usefixtures("prompt_compactions")
 async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_anew() -> None:
     """Reproduces a disk that stayed low for ever: what filled it was held for a cursor, and who
     came to acknowledge it was refused.
@@ -158,6 +165,7 @@ async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_
             await write_when_there_is_room(cluster.map("users"), 0)
 
 
+@pytest.mark.usefixtures("prompt_compactions")
 async def test_the_jobs_that_filled_the_disk_can_be_taken() -> None:
     files = MemoryFiles()
     files.capacity_bytes = 4 << 20
@@ -224,9 +232,9 @@ async def read_everything(cluster: folkmoot.Cluster, map_name: str, topic_name: 
     await users.get_many(["user-1", "user-2"])
 
 
-async def test_what_is_deleted_becomes_room(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.usefixtures("prompt_compactions")
+async def test_what_is_deleted_becomes_room() -> None:
     """Nobody gives the disk more room: a clear is enough, though nothing fills a segment then."""
-    monkeypatch.setattr(compacting, "ROOM_S", 0.2)
     files = MemoryFiles()
     files.capacity_bytes = 4 << 20
     config = NodeConfig(members=members(1), storage=STORAGE)
@@ -245,13 +253,11 @@ async def test_what_is_deleted_becomes_room(monkeypatch: pytest.MonkeyPatch) -> 
             assert storage["snapshot_bytes"] + storage["size_bytes"] < files.capacity_bytes // 4
 
 
-async def test_every_second_key_that_is_deleted_becomes_room(
-    small_disk: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.usefixtures("prompt_compactions")
+async def test_every_second_key_that_is_deleted_becomes_room(small_disk: Path) -> None:
     """Reproduces a disk that stayed low until nearly everything was deleted: a compaction wanted to
     rewrite all files at once, and there was no room for that.
     """
-    monkeypatch.setattr(compacting, "ROOM_S", 0.2)
     storage = attrs.evolve(STORAGE, log_keep_bytes=0, compaction_log_bytes=1 << 18)
     config = NodeConfig(members=members(1), storage=storage, data_dir=str(small_disk / "data"))
     async with (

@@ -3,7 +3,9 @@
 import contextlib
 import math
 import struct
+import sys
 import tracemalloc
+from collections.abc import Iterator
 from typing import Any
 
 import msgpack
@@ -28,6 +30,14 @@ PLAIN = st.recursive(
     lambda inner: st.lists(inner, max_size=5) | st.dictionaries(st.text() | st.binary(), inner),
     max_leaves=20,
 )
+
+
+@pytest.fixture(scope="module", autouse=True, params=["keys are freed", "keys leak"])
+def on_each_python(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Run every test also as on a Python that never frees interned strings."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(codec, "_KEYS_LEAK", request.param == "keys leak")
+        yield
 
 
 def nested(depth: int, leaf: Any = None) -> Any:
@@ -199,6 +209,26 @@ def test_malformed_bytes_are_refused_inside_of_a_long_frame(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", MALFORMED)
+def test_malformed_bytes_are_refused_behind_a_dict(name: str) -> None:
+    with pytest.raises(RemoteProtocolError):
+        unpack(b"\x92\x81\xa1a\x01" + MALFORMED[name])
+
+
+@pytest.mark.parametrize("padding", [0, 1000])
+def test_keys_are_not_interned_where_they_would_never_be_freed(padding: int) -> None:
+    """Reproduces a server on Python 3.12.3 that kept every key that anyone had sent to it."""
+    key = sys.intern("a key")
+    data = pack([[{key: bytes(padding)}]])
+    for (found,) in (unpack(data)[0][0], next(codec.elements(data, 0))):
+        assert (found is key) != codec._KEYS_LEAK
+
+
+def test_the_pythons_that_never_free_keys_are_recognised() -> None:
+    if "free-threading" not in sys.version:
+        assert codec._keys_leak() == ((3, 12) <= sys.version_info < (3, 12, 7))
+
+
+@pytest.mark.parametrize("name", MALFORMED)
 def test_without_msgpacks_parser_in_c_the_same_is_refused(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -256,16 +286,22 @@ GREEDY = {
 }
 
 
-@pytest.mark.parametrize("name", GREEDY)
-def test_memory_is_at_most_80_times_the_frame(name: str) -> None:
-    data = GREEDY[name]
+def peak_bytes_of_unpack(data: bytes) -> int:
     tracemalloc.start()
     try:
         with contextlib.suppress(RemoteProtocolError):
             unpack(data)
-        peak = tracemalloc.get_traced_memory()[1]
+        return tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
+
+
+@pytest.mark.parametrize("name", GREEDY)
+def test_memory_is_at_most_80_times_the_frame(name: str) -> None:
+    data = GREEDY[name]
+    # Keys are interned. Now and then that makes Python rebuild its table of all interned strings,
+    # whose size goes with the process and not with the frame.
+    peak = min(peak_bytes_of_unpack(data), peak_bytes_of_unpack(data))
     assert peak <= 80 * len(data), f"{peak / len(data):.0f} times the frame"
 
 
