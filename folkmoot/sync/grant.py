@@ -119,7 +119,7 @@ class Grant:
         undo = unless_left(self)
         self.check()
         self._entered = self._body.enter()
-        undo.append(self._drop)
+        undo.append(self._abandon)
         self._async._holding.begin_body(this_caller())  # noqa: SLF001 - its other half
         if not self.held:  # revoked just before it had a body, it may have passed on already
             self.__exit__(None, None, None)
@@ -142,7 +142,7 @@ class Grant:
             if self._forgotten is not None:
                 self._forgotten.detach()
         except BaseException:  # Ctrl-C, perhaps: nobody leaves it again
-            self._drop()
+            self._abandon()
             raise
 
     async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
@@ -157,10 +157,10 @@ class Grant:
     async def _before_release(self, caller: Caller) -> None:
         """This thread is about to say that its work has ended."""
 
-    def _drop(self) -> None:
+    def _abandon(self) -> None:
         """Give back what nobody will, without waiting. Nothing happens where it is released."""
         self._body.leave(self._entered)
-        _drop(self._async, self._process)
+        _end_as_cancelled(self._async, self._process)
 
     def __reduce__(self) -> NoReturn:
         raise _guarded_grant.cannot_be_sent(self)
@@ -356,7 +356,7 @@ class Locks:
         """Wait for all of them, at most for the timeout; return the grants by name."""
         if self._grants:
             raise UsageError("these locks were entered before: ask the cluster for them again")
-        unless_left(self).append(self._drop)
+        unless_left(self).append(self._give_back_all)
         try:
             self._grants = self.obtain()
             with ExitStack() as stack:
@@ -365,11 +365,11 @@ class Locks:
                     stack.enter_context(grant)
                 self._stack = stack.pop_all()
         except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
-            self._drop()
+            self._give_back_all()
             raise
         return self._grants
 
-    def _drop(self) -> None:
+    def _give_back_all(self) -> None:
         for grant in self._grants.values():
             _give_back(grant)
 
@@ -519,10 +519,10 @@ def _as_a_thread_holds_it(cluster: ClusterBase, counterpart: Any) -> Grant:
 
 def _give_back(grant: Grant | None) -> None:
     if grant is not None:
-        grant._drop()  # noqa: SLF001 - of this module
+        grant._abandon()  # noqa: SLF001 - of this module
 
 
-def _drop(counterpart: _guarded_grant.Grant, process: object) -> None:
+def _end_as_cancelled(counterpart: _guarded_grant.Grant, process: object) -> None:
     """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
 
     async def drop() -> None:
@@ -535,7 +535,7 @@ def _drop(counterpart: _guarded_grant.Grant, process: object) -> None:
 
 def _release_when_forgotten(grant: Grant) -> None:
     """Give back what was obtained for a `with` that is never left: an ExitStack was forgotten."""
-    forgotten = finalize(grant, _drop, grant._async, this_process())  # noqa: SLF001 - of this module
+    forgotten = finalize(grant, _end_as_cancelled, grant._async, this_process())  # noqa: SLF001
     forgotten.atexit = False
     grant._forgotten = forgotten  # noqa: SLF001
 
@@ -639,11 +639,11 @@ class Entered(Proxy[E]):
         grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain())
         entered = caller, grant
         try:
-            undo.append(lambda: self._drop(entered))
+            undo.append(lambda: self._undo_enter(entered))
             self._held.append(entered)
             return grant.__enter__()
         except BaseException:
-            self._drop(entered)
+            self._undo_enter(entered)
             raise
 
     @watched
@@ -655,7 +655,7 @@ class Entered(Proxy[E]):
     ) -> None:
         self._take().__exit__(kind, error, trace)
 
-    def _drop(self, entered: tuple[Caller, Grant]) -> None:
+    def _undo_enter(self, entered: tuple[Caller, Grant]) -> None:
         with suppress(ValueError):
             self._held.remove(entered)
         _give_back(entered[1])

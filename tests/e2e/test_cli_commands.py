@@ -724,25 +724,3 @@ def test_a_change_that_fails_halfway_says_so(run: Run, monkeypatch: pytest.Monke
     for code, applied in ((ExitCode.OUTCOME_UNKNOWN, "maybe"), (ExitCode.UNAVAILABLE, "no")):
         done = run("--json", "queue", "dead", "half", "--discard")
         assert (done.code, json.loads(done.err)["error"]["applied"]) == (code, applied)
-
-
-def test_a_change_is_applied_though_its_output_fails(
-    run: Run, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    def full(*args: object) -> None:
-        raise OSError(28, "No space left on device")
-
-    def outcome(words: str) -> tuple[int, str]:
-        done = run("--json", *words.split())
-        return done.code, json.loads(done.err)["error"]["applied"]
-
-    monkeypatch.setattr("folkmoot.cli.output.Output.line", full)
-    for words in (
-        *("counter f1 add", "counter f1 set 2", "latch f2 set 2", "latch f2 down", "pub f3 m"),
-        *("set f4 k v", "del f4 k", "queue put f5 a", "resource delete f5"),
-        "drain 1 --undo",
-        *(f"keyring init {tmp_path}/keys", f"snapshot save {tmp_path}/backup"),
-    ):
-        assert outcome(words) == (ExitCode.OUTCOME_UNKNOWN, "yes"), words
-    for words in ("counter f1", "latch f2", "ls"):
-        assert outcome(words) == (ExitCode.STORAGE, "no"), words

@@ -1,0 +1,80 @@
+"""A command that fails after its change does not say that nothing has changed."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import anyio
+import pytest
+
+import folkmoot.sync
+from folkmoot.cli import app
+from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.processes import local_cluster
+
+pytestmark = pytest.mark.e2e
+
+Outcome = Callable[[str], tuple[int, str]]
+CHANGED = (ExitCode.OUTCOME_UNKNOWN, "yes")
+
+
+@pytest.fixture(scope="module")
+def url() -> Iterator[str]:
+    """With TLS, which tokens and rules need."""
+    with local_cluster(port=0, tls=True) as servers:
+        servers.start()
+        anyio.run(servers.wait_ready, 30.0)
+        yield servers.url
+
+
+@pytest.fixture
+def outcome(
+    url: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], tmp_path: Path
+) -> Outcome:
+    """Run a command whose standard output is full; return its exit code and `applied`."""
+
+    def full(*args: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    def outcome(line: str) -> tuple[int, str]:
+        code = app.run(["--url", url, "--json", *line.split()])
+        error = json.loads(capfd.readouterr().err)["error"]
+        assert "No space left" in error["message"], line
+        return code, error["applied"]
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("folkmoot.cli.output.Output.line", full)
+    return outcome
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "counter c add; counter c set 2; latch l set 2; latch l down; pub t m",
+        "set m k v; del m k; queue put q a; resource delete q",
+        "drain 1 --undo; leader transfer",
+        "access allow a x read; access deny a y read; access remove a x; access on; access off",
+        "access quota a --sessions 5; token issue a; token revoke a",
+        "keyring init keys; keyring rotate keys; certs init; certs issue client a",
+        "snapshot save backup; snapshot restore backup --embedded --data-dir data",
+    ],
+)
+def test_a_change_is_applied_though_its_output_fails(outcome: Outcome, lines: str) -> None:
+    for line in lines.split(";"):
+        assert outcome(line) == CHANGED, line
+
+
+def test_so_is_what_takes_something_from_another_client(outcome: Outcome, url: str) -> None:
+    with folkmoot.sync.open(url) as other:
+        other.lock("held").acquire()
+        holder = other.lock("held").describe().holder
+        assert holder is not None
+        assert outcome("unlock held") == CHANGED
+        assert outcome(f"session end {holder.session}") == CHANGED
+
+
+@pytest.mark.parametrize("line", ["counter c", "latch l", "ls", "access quota a", "member ls"])
+def test_a_read_has_changed_nothing(outcome: Outcome, line: str) -> None:
+    assert outcome(line) == (ExitCode.STORAGE, "no")
