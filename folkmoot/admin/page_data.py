@@ -27,6 +27,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.replica.session_listing import OWNERS_MAX
+from folkmoot.core.replica.status import UNNAMED
 from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
@@ -72,6 +73,10 @@ class Parameters:
         return int(text)
 
 
+_CENSORED = ("differing", "storage", *UNNAMED)
+"""What else of a server's own answer goes by the rights of who asks."""
+
+
 class Members:
     """Asks all members how they are, so that each server's page shows the whole cluster."""
 
@@ -91,6 +96,8 @@ class Members:
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
         # These depend on the rights of who looks.
         seen = {key: own[key] for key in ("sessions", "resources", "broken")}
+        if isinstance(kept := self._answers[""], Mapping):  # as it was told to who looked before
+            self._answers[""] = {**kept, **{key: own[key] for key in _CENSORED}}
         answers = [
             (address, {**one, **seen} if isinstance(one, Mapping) else one)
             for address, one in self._answers.items()

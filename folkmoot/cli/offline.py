@@ -82,6 +82,8 @@ def replayed(options: Options, member: StoppedMember, lost: Collection[str] = ()
 def _leave_out(member: StoppedMember, error: Exception, lost: Collection[str]) -> list[str]:
     """Have a resource broken where its machine stops a server; else cut the log off there."""
     cause = error.__cause__ if isinstance(error, EntryFault) else error
+    if cause is not None and isinstance(cause.__cause__, KeyboardInterrupt):
+        raise cause.__cause__  # a signal came while a machine ran, which is no fault of that
     known = member.store.known_faults
     if isinstance(cause, MachineMissing):
         if any(one.type_name not in lost for one in cause.resources):

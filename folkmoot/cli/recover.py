@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import shutil
 import sys
@@ -20,8 +19,10 @@ from folkmoot.cli.options import CliCommand, Options
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from folkmoot.core.state.machine import Machine
+    from folkmoot.core.config import NodeConfig
 
+ASK_S = 2.0
+"""So long each other member has to accept a connection, and again to answer."""
 PRICE = """\
 The members that are lost for good had a majority, so nobody can say any more what was acknowledged
 last. What this member has is made the beginning of a NEW cluster, of this member alone:
@@ -29,7 +30,7 @@ last. What this member has is made the beginning of a NEW cluster, of this membe
   - what only the others had is lost, however surely it was acknowledged;
   - what this member had in its log, and no majority had, is kept, though it was never acknowledged;
   - all sessions end: locks are free, and leaders are not leaders any more;
-  - the old members stop if they come back and reach this one. Remove their data, and have them
+  - the old members stop if they come back and reach this one. Move their data aside, and have them
     join. Where they cannot reach it, a majority of them would go on as the old cluster, and two
     clients could be inside of one lock: so keep them off, or keep this member's address.
 
@@ -53,6 +54,20 @@ If a majority of the old members can still be started, do that instead."""
     metavar="DIR",
     help="Make the new directory there, instead of in the place of the old one.",
 )
+@click.option(
+    "--lost",
+    type=Whole(min=1),
+    multiple=True,
+    metavar="N",
+    help="Member N is lost, whatever listens at its address; once for each.",
+)
+@click.option(
+    "--bump",
+    type=Whole(min=1, max=1 << 48),
+    metavar="N",
+    help="How far tokens and versions are moved up. Take more than the last time where the same "
+    "old cluster was recovered or restored before.  [default 500000000]",
+)
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @machine_option
 @click.pass_obj
@@ -62,6 +77,8 @@ def recover(
     force_new_cluster: bool,
     address: str,
     to: Path | None,
+    lost: tuple[int, ...],
+    bump: int | None,
     yes: bool,
     machines: tuple[str, ...],
 ) -> int:
@@ -76,48 +93,79 @@ def recover(
         if not sys.stdin.isatty():
             raise click.UsageError("nobody is there to ask: give --yes")
         click.confirm("Begin a new cluster?", abort=True)
-    old = directory.absolute()
-    if to is None and old.is_mount():
-        raise click.UsageError(f"{directory} is a mount point: give --to, and a directory below it")
-    made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
-    if to is None and made.is_dir():
-        shutil.rmtree(made)  # an earlier recovery was cut short
-    held_s = _recover(options, old, made, address, [load_machine(one) for one in machines])
-    kept = old
-    if to is None:
-        kept = _free_name(old)
-        exchange(made, old)
-        made.rename(kept)
-    directory = to or directory
-    data = {"directory": str(directory), "before": str(kept)}
-    text = f"{directory} is the first member of a new cluster; what was there is in {kept}"
+    from folkmoot.cli.snapshot_restore import restore
+    from folkmoot.cli.snapshot_save import saved_offline
+    from folkmoot.core.snapshot.new_cluster import RECOVERY_BUMP
+
+    old, kinds = directory.absolute(), [load_machine(one) for one in machines]
+    made = _place_beside(old) if to is None else to.absolute()
+    config, before = _new_member(options, old, made, address)
+    backup = made.with_name(f"{made.name}.backup.partial")
+    try:
+        # Locked up to the exchange: a server that started meanwhile would have its writes lost.
+        with saved_offline(options, backup, old, kinds, force=True, before=None) as saved:
+            _check_lost(options, backup, config, before, lost)
+            restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
+            options.applied = "maybe"
+            kept = _take_its_place(made, old) if to is None else old
+    finally:
+        backup.unlink(missing_ok=True)
     options.applied = "yes"
-    options.out.show(data, text if options.out.is_terminal else "\t".join(data.values()))
+    held_s = max((one.timeout_ms / 1000 for one in restored.state.sessions), default=0.0)
+    _tell(options, to or directory, kept, saved.left_out, held_s)
+    options.notice(f"start it: folkmoot server --data-dir {to or directory} --address {address}")
+    return ExitCode.OK
+
+
+def _tell(
+    options: Options, directory: Path, kept: Path, left_out: Sequence[str], held_s: float
+) -> None:
+    data = {"directory": str(directory), "before": str(kept), "left_out": list(left_out)}
+    text = f"{directory} is the first member of a new cluster; what was there is in {kept}"
+    options.out.show(data, text if options.out.is_terminal else f"{directory}\t{kept}")
+    for left in left_out:
+        options.notice(f"left out: {left}")
     if held_s:
         options.notice(
             f"programs that do not reach it hold their locks for up to {held_s:g} s after the "
             "majority was lost: do not start it before"
         )
-    options.notice(f"start it: folkmoot server --data-dir {directory} --address {address}")
-    return ExitCode.OK
 
 
-def _recover(
-    options: Options, old: Path, made: Path, address: str, kinds: Sequence[type[Machine]]
-) -> float:
-    """Make the new directory of what the old one has; return the longest timeout of a session that
-    ends by that.
-    """
-    import anyio
+def _place_beside(old: Path) -> Path:
+    """Return where the new directory is made, and clear away what an earlier try has left there."""
+    from folkmoot.core.identity import NO_CLUSTER
+    from folkmoot.core.storage.files import DirectoryFiles
+    from folkmoot.core.storage.manifest import NAME, load_manifest
 
-    from folkmoot.cli.snapshot_restore import open_backup, restore
-    from folkmoot.cli.snapshot_save import save_offline
+    if old.is_mount():
+        raise click.UsageError(f"{old} is a mount point: give --to, and a directory below it")
+    made = old.with_name(f"{old.name}.recovering.partial")
+    if (made / NAME).exists() and load_manifest(DirectoryFiles(made)).cluster_id != NO_CLUSTER:
+        made.rename(_free_name(old))  # cut short behind the exchange: this is the original
+    elif made.is_dir():
+        shutil.rmtree(made)
+    return made
+
+
+def _take_its_place(made: Path, old: Path) -> Path:
+    """Put the new directory in the place of the old one; return where that is kept."""
+    from folkmoot.core.storage.files import DirectoryFiles
+
+    kept = _free_name(old)
+    exchange(made, old)
+    made.rename(kept)
+    DirectoryFiles(old.parent).sync_dir()
+    return kept
+
+
+def _new_member(
+    options: Options, old: Path, made: Path, address: str
+) -> tuple[NodeConfig, list[bytes]]:
+    """Return the new cluster's member, and the ids of the clusters that it comes after."""
     from folkmoot.config_sources import parse_addresses
     from folkmoot.core.identity import NO_CLUSTER
     from folkmoot.core.snapshot.bootstrap import Bootstrap
-    from folkmoot.core.snapshot.compaction_policy import decode_members
-    from folkmoot.core.snapshot.new_cluster import BUMP
-    from folkmoot.core.snapshot_data import RecordKind
     from folkmoot.core.storage.files import DirectoryFiles
     from folkmoot.core.storage.manifest import load_manifest
     from folkmoot.core.types import NodeId
@@ -135,45 +183,69 @@ def _recover(
         peer_address=peer,
         client_address=client,
     )
-    before = [one for one in (found.cluster_id, *begun.succeeds) if one != NO_CLUSTER]
-    backup = made.with_name(f"{made.name}.backup.partial")
-    try:
-        save_offline(options, backup, old, kinds, force=True, before=None, lost=())
-        saved = open_backup(backup, config.storage.keyring)
-        records = itertools.chain.from_iterable(saved.state_records())
-        record = next(data for kind, _, data in records if kind == RecordKind.CONFIGURATION)
-        members = decode_members(record).members
-        others = [one.client_address for i, one in members.items() if i != found.node_id]
-        if others and not given.tls.directory and any(one.certificate for one in members.values()):
-            raise click.UsageError(
-                "the members have certificates, and without one they cannot be asked whether the "
-                "cluster lives: give this server's --config, or FOLKMOOT_TLS_DIRECTORY"
-            )
-        anyio.run(_check_lost, others, found.cluster_id.hex())
-        restored = restore(options, backup, config, kinds, BUMP, before)
-    finally:
-        backup.unlink(missing_ok=True)
-    return max((one.timeout_ms / 1000 for one in restored.state.sessions), default=0.0)
+    return config, [one for one in (found.cluster_id, *begun.succeeds) if one != NO_CLUSTER]
 
 
-async def _check_lost(addresses: Sequence[str], cluster_id: str) -> None:
+def _check_lost(
+    options: Options, backup: Path, config: NodeConfig, before: list[bytes], lost: Sequence[int]
+) -> None:
     """Refuse to begin a new cluster where the old one lives, or another member was recovered."""
+    import anyio
+
+    from folkmoot.cli.snapshot_restore import open_backup
+    from folkmoot.core.errors import UsageError
+    from folkmoot.core.snapshot.compaction_policy import decode_members
+    from folkmoot.core.snapshot_data import RecordKind
+
+    saved = open_backup(backup, config.storage.keyring)
+    records = itertools.chain.from_iterable(saved.state_records())
+    old = decode_members(next(one for kind, _, one in records if kind == RecordKind.CONFIGURATION))
+    others = {i: one for i, one in old.members.items() if i not in (config.node_id, *lost)}
+    if not config.tls.directory and any(one.certificate for one in others.values()):
+        raise click.UsageError(
+            "the members have certificates, and without one they cannot be asked whether the "
+            "cluster lives: give this server's --config, or FOLKMOOT_TLS_DIRECTORY"
+        )
+    ids = {one.hex() for one in before}
+    signs = {i: anyio.run(_sign_of_life, one.client_address, ids) for i, one in others.items()}
+    living = {i: sign for i, sign in signs.items() if sign and i in old.voters}
+    if living and 2 * len(old.voters & {config.node_id, *living}) > len(old.voters):
+        raise UsageError(
+            "a majority of the old cluster may be left: "
+            + "; ".join(f"member {i}: {sign}" for i, sign in living.items())
+            + ". Have this server start; or name each that is lost all the same by --lost N"
+        )
+
+
+async def _sign_of_life(address: str, cluster_ids: set[str]) -> str:
+    """Say why a member may live; empty where it does not. Raises where the cluster surely does."""
+    import anyio
+
     from folkmoot.cli.members import ask
     from folkmoot.core.errors import ConnectionLost, RemoteProtocolError, UsageError
+    from folkmoot.transport.address import parse_address
 
-    for address in addresses:
-        with contextlib.suppress(ConnectionLost, RemoteProtocolError):
-            status = await ask(address, "status", timeout_s=1.0)
-            if status["cluster_id"] == cluster_id and status["leader"]:
-                raise UsageError(
-                    f"the cluster lives: {address} answers, and member {status['leader']} leads. "
-                    "Have this server start, or replace it (`folkmoot member --help`)"
-                )
-            if cluster_id in status.get("succeeds", ()):
-                raise UsageError(
-                    f"another member was recovered already, and answers at {address}: have this "
-                    "server --join that, on an empty directory"
-                )
+    try:
+        with anyio.fail_after(ASK_S):
+            await (await anyio.connect_tcp(*parse_address(address))).aclose()
+    except OSError:
+        return ""
+    try:
+        status = await ask(address, "status", timeout_s=ASK_S)
+    except (ConnectionLost, RemoteProtocolError) as error:  # it is slow, or TLS is set up wrongly
+        return f"something listens, and {error}"
+    is_old = status["cluster_id"] in cluster_ids
+    if is_old and status["leader"]:
+        raise UsageError(
+            f"the cluster lives: {address} answers, and member {status['leader']} leads. "
+            "Have this server start, or replace it (`folkmoot member --help`)"
+        )
+    if not is_old and not cluster_ids.isdisjoint(status.get("succeeds", ())):
+        raise UsageError(
+            f"another member was recovered already, and answers at {address}: have this "
+            "server --join that, on an empty directory"
+        )
+    return f"{address} answers" if is_old else ""
 
 
 def exchange(one: Path, other: Path) -> None:

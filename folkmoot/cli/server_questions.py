@@ -89,7 +89,9 @@ class Conversation:
         except TimeoutError:
             raise self._silent(timeout_s) from None
         except anyio.EndOfStream:
-            raise ConnectionLost(f"{self.address} has closed the connection") from None
+            is_plain = not isinstance(self._stream, SecureStream)
+            why = " (if it has TLS, name a certificate in FOLKMOOT_TLS_DIRECTORY)" * is_plain
+            raise ConnectionLost(f"{self.address} has closed the connection{why}") from None
         except (OSError, anyio.BrokenResourceError) as error:
             raise ConnectionLost(f"{self.address}: {cause_of(error)}") from None
         frame_type, body = self._answers.popleft()

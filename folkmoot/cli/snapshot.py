@@ -89,11 +89,11 @@ def save(
     """
     import anyio
 
-    from folkmoot.cli.snapshot_save import save_offline, save_online
+    from folkmoot.cli.snapshot_save import save_online, saved_offline
 
     if directory is not None:
         kinds = [load_machine(text) for text in machines]
-        saved = save_offline(
+        with saved_offline(
             options,
             file,
             directory,
@@ -102,7 +102,8 @@ def save(
             before=before,
             lost=lost,
             encrypt_for=encrypt_for,
-        )
+        ) as saved:
+            pass
     elif before is not None or lost:
         name = "--without-type" if lost else "--before"
         raise click.UsageError(f"{name} goes with --data: a cluster that serves is saved whole")
@@ -246,6 +247,12 @@ def restore(
     config = member_config(
         options, node_id, cluster, data_dir, members, assignments, address, embedded=embedded
     )
+    if config.join.addresses and not config.members:
+        raise click.UsageError(
+            "join.addresses is set and no members are listed, so each server would begin a cluster "
+            "of its own. Give all of them the same --member options; or restore only one, without "
+            "join.addresses, and let the others join it on empty directories"
+        )
     kinds = [load_machine(text) for text in machines]
     made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
     data = made.as_data()

@@ -283,7 +283,8 @@ async def _read_back(options: Options, writer: BackupWriter) -> Survey:
 # -- from a directory ------------------------------------------------------------------------------
 
 
-def save_offline(
+@contextmanager
+def saved_offline(
     options: Options,
     path: Path,
     directory: Path,
@@ -293,8 +294,9 @@ def save_offline(
     before: int | None,
     lost: Collection[str] = (),
     encrypt_for: str | None = None,
-) -> Saved:
-    """Save all that a stopped member has: its snapshot and the log behind that.
+) -> Iterator[Saved]:
+    """Save all that a stopped member has: its snapshot and the log behind that. In the block the
+    file is complete, and the directory is still locked.
 
     The log is replayed and compacted as the server would, but beside `path`: in the directory
     nothing changes. `before` is an entry that is left out, and all behind it; `lost` are types
@@ -315,7 +317,7 @@ def save_offline(
         _copy(options, file, archive, writer)
         counted = anyio.run(_read_back, options, writer)
         file.finish(writer, f"{_who()}, from {directory}", counted)
-        return Saved(path, writer, counted, file.public, entries, left_out)
+        yield Saved(path, writer, counted, file.public, entries, left_out)
 
 
 def _copy(options: Options, file: SaveTarget, archive: Archive, writer: BackupWriter) -> None:

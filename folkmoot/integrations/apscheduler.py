@@ -59,12 +59,15 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     scheduler.add_listener(lambda event: runs.modified.add(event.job_id), EVENT_JOB_MODIFIED)
     scheduler.start(paused=True)
 
+    def goes_on() -> bool:
+        return scheduler.running and not _is_exiting()
+
     def lead(term: folkmoot.sync.Term[Any]) -> None:
         runs.take_over(term)
         if scheduler.running:
             scheduler.resume()
         try:
-            while scheduler.running and not term.lost.wait(LOOK_S):
+            while goes_on() and not term.lost.wait(LOOK_S):
                 pass
         finally:
             if scheduler.running:
@@ -72,7 +75,7 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
 
     def campaign() -> None:
         with suppress(ClosedError):
-            while scheduler.running:
+            while goes_on():
                 try:
                     cluster.election(name).run(lead)  # until the scheduler was shut down
                 except PASSING:  # from `take_over`
@@ -145,6 +148,8 @@ class _Runs:
         """
         if self._reign is None:
             raise NotHeld("this scheduler was resumed, and its process does not lead")
+        if _is_exiting():
+            raise NotHeld("this process is exiting, and leaves it to the next leader")
         term, before = self._reign
         claimed = [(job, self._times(job, now, before)) for job in jobs]
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
@@ -178,6 +183,11 @@ class _Executor:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._executor, name)
+
+
+def _is_exiting() -> bool:
+    """Whether Python only waits for running jobs to end: its thread pools take no new ones."""
+    return bool(getattr(threading, "_SHUTTING_DOWN", False))
 
 
 def _key(job: Any) -> str:

@@ -169,6 +169,19 @@ async def test_a_viewer_is_not_told_the_counts_of_the_one_before(
         assert (await members.look(talk))["resources"] == 1
 
 
+async def test_nor_the_names_of_what_differs(
+    node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(page_data, "FRESH_S", 1e9)
+    members = page_data.Members()
+    with Conversation(node.server, Caller(LOCAL), 30) as talk:
+        with monkeypatch.context() as as_administrator:
+            told = [{"name": "wages", "members": [2], "index": 5}]
+            as_administrator.setattr("folkmoot.core.replica.status._differing", lambda *_: told)
+            assert "wages" in str(await members.look(talk))
+        assert "wages" not in str(await members.look(talk))
+
+
 def test_the_chart_keeps_the_writes_of_a_dead_member_at_their_time() -> None:
     members, slot = page_data.Members(), [10 * SLOT_S, 1, 2]
     members._answers = {"": {"node_id": 1, "history": [slot]}}

@@ -12,7 +12,8 @@ def test_every_change_is_named_and_written_as_its_page_says() -> None:
     for path in CHANGES.iterdir():
         if path.name == "README.md":
             continue
-        assert re.fullmatch(r"\+[a-z0-9-]+\.(added|changed|fixed|security)\.md", path.name), (
+        kinds = "upgrade|added|changed|fixed|security"
+        assert re.fullmatch(rf"\+[a-z0-9-]+\.({kinds})\.md", path.name), (
             f"changes/{path.name}: name it like +lock-peek.added.md"
         )
         text = path.read_text(encoding="utf-8").strip()

@@ -214,9 +214,13 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     command = "recover", str(directory), "--force-new-cluster", "--yes"
     refused = operator.run(*command, "--address", operator.address(3))
     assert (refused.code, "the cluster lives" in refused.err) == (ExitCode.USAGE, True)
-    for number in (1, 2):
-        machines.kill(number)
-    made = operator.does(*command, "--address", operator.address(3), "--to", f"{directory}-new")
+    machines.kill(1)
+    machines.processes[2].send_signal(signal.SIGSTOP)  # with this one it would be a majority
+    refused = operator.run(*command, "--address", operator.address(3))
+    assert (refused.code, "member 2: something listens" in refused.err) == (ExitCode.USAGE, True)
+    more = "--address", operator.address(3), "--to", f"{directory}-new", "--lost", "2"
+    made = operator.does(*command, *more)
+    machines.kill(2)
     assert made.rows == [[f"{directory}-new", str(directory)]]
 
 

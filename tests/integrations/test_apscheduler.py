@@ -1,6 +1,8 @@
 """Schedulers in several processes (here: with clusters of their own): one runs the jobs."""
 
 import queue
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -48,6 +50,32 @@ def test_one_runs_the_jobs_and_another_goes_on(url: str) -> None:
             ran.remove(runs)
             assert len(ran) == left
         assert ran[0].wait(10)
+
+
+EXITS_DURING_A_JOB = """
+import sys, threading, folkmoot.sync
+from apscheduler.schedulers.background import BackgroundScheduler
+from folkmoot.integrations.apscheduler import only_one
+
+begun, scheduler = threading.Event(), BackgroundScheduler()
+scheduler.add_job(lambda: (begun.set(), print("begun", flush=True), sys.stdin.read()))
+scheduler.add_job(int, "interval", seconds=0.01, misfire_grace_time=60)
+only_one(scheduler, folkmoot.sync.open(sys.argv[1]), "exits")
+begun.wait()
+"""
+
+
+def test_a_process_that_exits_during_a_job_leaves_the_next_runs_to_another(url: str) -> None:
+    """Reproduces runs that were claimed and never begun, for as long as that job took."""
+    command = [sys.executable, "-c", EXITS_DURING_A_JOB, url]
+    pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen(command, text=True, **pipes) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline() == "begun\n"
+        with folkmoot.sync.open(url) as cluster, cluster.election("exits").lead(timeout=10):
+            assert process.poll() is None
+        _, said = process.communicate(timeout=20)
+    assert said.count("RuntimeError") <= 1, "only one that was claimed as the exit began"
 
 
 @pytest.mark.parametrize("trigger", ["cron", "interval"])

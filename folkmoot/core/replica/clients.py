@@ -235,7 +235,7 @@ class Clients:
         """
         for connection in list(self.connections):
             if connection.greeted:
-                self.refuse(connection, Unavailable("the cluster has just begun"))
+                self.refuse(connection, Unavailable("the cluster has just begun: connect again"))
 
     def members_changed(self) -> None:
         """Tell all clients where else they can go from now on."""
@@ -271,7 +271,8 @@ class Clients:
         connection.opening = secret_hash
         self._opening[secret_hash] = connection
         timeout_ms = min(max(timeout_ms, low), high)
-        group = encode_open(secret_hash, timeout_ms, name, connection.origin, connection.identity)
+        proved = connection.identity, connection.token_hash
+        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved)
         self.replica.outstanding.add_open(secret_hash, group)
 
     def _resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -313,7 +314,7 @@ class Clients:
         session = replica.multiplexer.sessions.get(session_id)
         if (
             session is None
-            or session.identity != connection.identity
+            or not session.is_of(connection.identity, connection.token_hash)
             or not hmac.compare_digest(session.secret_hash, secret_hash)
         ):
             connection.send(
@@ -507,7 +508,7 @@ class Clients:
             self.closed(connection)
             return
         session = self.replica.multiplexer.sessions.get(opened.session_id)
-        if session is not None and session.identity != connection.identity:
+        if session is not None and not session.is_of(connection.identity, connection.token_hash):
             self.replica.gatekeeper.audit(DENIED, connection, operation="open a session")
             self.refuse(connection, PermissionDenied("this secret is another identity's"))
             return

@@ -132,6 +132,8 @@ class Gatekeeper:
         now_s = self._unix_s()
         if policy is self._reviewed and now_s < self._review_at:
             return
+        if policy.quotas != self._reviewed.quotas:
+            self._full_at.clear()  # these debts are in seconds, at the old rates
         self._reviewed, self._review_at = policy, math.inf
         for connection in list(clients.connections):
             found = policy.tokens.get(connection.token_hash)

@@ -166,7 +166,9 @@ class Standing:
         """
         self.not_a_member = NotAMember(
             f"the cluster has grown since this data directory was written, as member {node_id} is "
-            "in it: this is an old copy. Start the server on an empty directory, with --join"
+            "in it: this is an old copy. Start the server on an empty directory, with --join. But "
+            f"if you have never added a member {node_id}, keep this directory: something has posed "
+            "as one"
         )
 
     # -- the beginning -------------------------------------------------------------------------

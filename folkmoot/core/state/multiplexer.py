@@ -37,6 +37,7 @@ from folkmoot.core.errors import (
     CommandError,
     ConfigError,
     LimitExceeded,
+    PermissionDenied,
     RemoteProtocolError,
     StorageCorrupt,
     text_of,
@@ -444,21 +445,22 @@ class Multiplexer:
 
     def _open_session(self, group: Group, index: int) -> None:
         try:
-            secret_hash, timeout_ms, client_name, origin, identity = decode_open(group.payload)
+            secret_hash, timeout_ms, name, origin, identity, token_hash = decode_open(group.payload)
         except RemoteProtocolError:
             return  # it has no client to answer
         session = self.sessions.by_secret(secret_hash)
         if session is None:
             try:
+                self.sessions.policy.check_token(token_hash)
                 self._make_place(origin, identity)
-            except LimitExceeded as error:
+            except (LimitExceeded, PermissionDenied) as error:
                 self._frame.applied.opened.append(Opened(secret_hash, 0, 0, error_fields(error)))
                 return
-            session = Session(index, secret_hash, timeout_ms, client_name, self.time, self.time)
-            session.origin, session.identity = origin, identity
+            session = Session(index, secret_hash, timeout_ms, name, self.time, self.time)
+            session.origin, session.identity, session.token_hash = origin, identity, token_hash
             self._changes.add_session(session)
             self.sessions.add(session)
-        elif session.identity == identity:  # another one's server does not hand it out
+        elif session.is_of(identity, token_hash):  # another one's server does not hand it out
             self._changes.touch_session(session)
             if session.is_unused:  # and still is
                 session.opened_at = self.time
@@ -467,8 +469,7 @@ class Multiplexer:
 
     def _make_place(self, origin: str, identity: str) -> None:
         """See to it that there is room for one more session. Raises LimitExceeded."""
-        count = len(self.sessions.by_identity.get(identity, ()))
-        self.directory.quotas.check(identity, "sessions", count)
+        self.directory.quotas.check(identity, "sessions", self.sessions.count_charged_to(identity))
         refusal = self.sessions.places.refusal(origin)
         if refusal is not None:
             unused = self.sessions.places.unused_for(origin)

@@ -17,6 +17,8 @@ from typing import Any, Literal, NamedTuple, get_args
 
 import attrs
 
+from folkmoot.core.errors import PermissionDenied
+
 Action = Literal["read", "publish", "consume", "write", "lock", "create", "delete", "admin"]
 ACTIONS: tuple[str, ...] = get_args(Action)
 ANYBODY = "anybody"
@@ -160,6 +162,14 @@ class Policy:
     def allows(self, identity: str, action: str, name: str = EVERYTHING) -> bool:
         """Whether an identity may do that to the resource of that name, or to the cluster."""
         return action in self.rights_of(identity).on(name)
+
+    def check_token(self, token_hash: bytes) -> None:
+        """Raise PermissionDenied for a token that was revoked. Empty: none was used."""
+        if token_hash and token_hash not in self.tokens:
+            raise PermissionDenied(
+                "this client's token was revoked: an administrator makes a new one by "
+                "`folkmoot token issue NAME`"
+            )
 
     def shuts_out(self, identity: str) -> bool:
         """Whether an identity is denied everything on everything: it may not even connect."""

@@ -6,6 +6,7 @@ TAKING A RIGHT AWAY ends each session that has a resource open for which it need
 its watches end, events that wait for it are not delivered, and it is granted nothing that it waited
 for. It ends early, as sessions do that leave their events unread: its locks pass on only when its
 client must have noticed. That client goes on with a new session, and with the rights that are left.
+REVOKING A TOKEN ends the sessions that were opened with it, in the same way.
 """
 
 from __future__ import annotations
@@ -139,6 +140,9 @@ class PolicyCommands(Machine):
         ids = [token_id(digest) for digest in policy.tokens if digest not in kept]
         self._adopt(context, attrs.evolve(policy, tokens=kept))
         if ids:
+            gone = policy.tokens.keys() - kept.keys()
+            context.revoked += [(one, REVOKED) for one in self._sessions if one.token_hash in gone]
+            context.unsettled = True
             context.audit("token revoked", ids=ids)
         return ids
 

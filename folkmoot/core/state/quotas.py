@@ -3,9 +3,9 @@
 Pure: no I/O, no clock, no randomness. Asked while entries are applied, so all servers refuse the
 same. The rate of operations is each server's own matter (core/replica/gatekeeper.py).
 
-    sessions     those that it has open
+    sessions     those that it has open, and those that have ended and still hold something
     resources    those that it has created, while they exist
-    watches      filters of all its sessions
+    watches      filters of all those sessions, and their waits for a counter's value
     bytes        what is stored in the resources that it has written to under a quota, and in
                  those that it has created and may write to
 
@@ -76,7 +76,7 @@ class Quotas:
     def usage_of(self, identity: str) -> dict[str, int]:
         """Return what an identity uses now."""
         return {
-            "sessions": len(self._sessions.by_identity.get(identity, ())),
+            "sessions": self._sessions.count_charged_to(identity),
             "resources": self.created[identity],
             "bytes": sum(map(_stored_bytes, self._counted(identity))),
             "watches": sum(self._watches(identity)),
@@ -102,7 +102,7 @@ class Quotas:
         identity, directory = context.identity, self._directory
         quota = self._sessions.policy.quota_of(identity)
         reference, name, args = operation[:3]
-        if name == "subscribe" and "watches" in quota:
+        if name in ("subscribe", "wait_for") and "watches" in quota:
             counts = self._watches(identity)
             context.count_work(len(counts) // _PER_WORK)
             self.check(identity, "watches", sum(counts) + beside)
@@ -154,7 +154,7 @@ class Quotas:
     def _watches(self, identity: str) -> list[int]:
         """Return how many there are in each resource that a session of the identity has open."""
         counts = []
-        for session in self._sessions.by_identity.get(identity, ()):
+        for session in self._sessions.charged_to(identity):
             for resource in session.opened.values():
                 with suppress(Exception):  # a user's machine must not stop the server here
                     counts.append(int(resource.machine.watches_of(session.id)))

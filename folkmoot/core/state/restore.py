@@ -211,7 +211,7 @@ class Restore:
         if not session.ended and self._sessions.by_secret(session.secret_hash) is not None:
             raise ValueError(f"session {session.id} has the secret of another")
         if session.ended:
-            self._sessions.leaving[session.id] = session
+            self._sessions.add_leaving(session)
         else:
             self._sessions.add(session)
 

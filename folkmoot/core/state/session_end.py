@@ -58,7 +58,7 @@ class SessionEnd:
             context.lose(resource, session.id)
             resource.sessions.remove(session.id)
         if not opened:
-            del self._sessions.leaving[session.id]
+            self._sessions.remove_leaving(session)
             self._changes.remove_session(session)
 
 

@@ -92,6 +92,8 @@ class Session:
     early: bool = False
     identity: str = ""
     """Who has opened it, and alone may resume it (core/state/policy.py)."""
+    token_hash: bytes = attrs.field(default=b"", repr=False)
+    """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
     result_bytes: int = 0
     choices: tuple[int, ...] = ()
     """Those that were made, and that it may still have requests of (core/choice.py)."""
@@ -111,6 +113,10 @@ class Session:
     def is_unused(self) -> bool:
         """Whether its client was never heard of after it had opened it."""
         return self.sequence == 0 and self.last_seen == self.opened_at
+
+    def is_of(self, identity: str, token_hash: bytes) -> bool:
+        """Say whether it was opened by this identity, proved in this way."""
+        return (self.identity, self.token_hash) == (identity, token_hash)
 
     @property
     def kept_bytes(self) -> int:
@@ -207,6 +213,7 @@ class Session:
             *(self.opened_at, self.last_seen, self.sequence, self.low_water, self.origin),
             *((self.ended, self.early) if self.ended or self.identity else ()),
             *((self.identity,) if self.identity else ()),
+            *((self.token_hash,) if self.token_hash else ()),
             *(results, self.events.snapshot(), sorted(self.opened), list(self.choices)),
             [task.as_data() for task in self.blocked.values()],
             None if self.heir is None else [self.heir[0], list(self.heir[1])],
@@ -289,6 +296,7 @@ class SessionTable:
         """What is left of sessions that have ended, and have resources open that have not heard so
         yet.
         """
+        self._leaving_by_identity: dict[str, dict[Session, None]] = {}
         self.leave_at = 0
         """Log time before which there is nothing to do for those."""
         self.cut: dict[int, Session] = {}
@@ -319,6 +327,18 @@ class SessionTable:
     def holder(self, session_id: int) -> Session:
         """Return a session that has resources open: it lives, or is leaving."""
         return self._sessions.get(session_id) or self.leaving[session_id]
+
+    def charged_to(self, identity: str) -> Iterator[Session]:
+        """Go through the sessions that count for an identity's quotas: those that leave, too. Else
+        a client could have its sessions ended early, one after another, and all keep their room.
+        """
+        yield from self.by_identity.get(identity, ())
+        yield from self._leaving_by_identity.get(identity, ())
+
+    def count_charged_to(self, identity: str) -> int:
+        """Count those."""
+        living, leaving = self.by_identity, self._leaving_by_identity
+        return len(living.get(identity, ())) + len(leaving.get(identity, ()))
 
     def by_secret(self, secret_hash: bytes) -> Session | None:
         """Return the living session that was opened with this secret, or None."""
@@ -364,9 +384,22 @@ class SessionTable:
         if len(self._heap) > 2 * len(self._sessions) + _SMALL:
             self._heap = [(self.expiry(living), living.id) for living in self]
             heapq.heapify(self._heap)
-        left = self.leaving[session.id] = session.what_is_left(early=early)
+        left = session.what_is_left(early=early)
+        self.add_leaving(left)
         self.leave_at = 0
         return left
+
+    def add_leaving(self, left: Session) -> None:
+        """Keep what is left of a session."""
+        self.leaving[left.id] = left
+        self._leaving_by_identity.setdefault(left.identity, {})[left] = None
+
+    def remove_leaving(self, left: Session) -> None:
+        """Forget what was left of a session: all its resources have heard of its end."""
+        del self.leaving[left.id]
+        del self._leaving_by_identity[left.identity][left]
+        if not self._leaving_by_identity[left.identity]:
+            del self._leaving_by_identity[left.identity]
 
     def expiry(self, session: Session) -> int:
         """Return the log time at which the session will have been silent for its timeout."""
@@ -414,28 +447,36 @@ class SessionTable:
 
 
 def encode_open(
-    secret_hash: bytes, timeout_ms: int, client_name: str, origin: str = "", identity: str = ""
+    secret_hash: bytes,
+    timeout_ms: int,
+    client_name: str,
+    origin: str = "",
+    identity: str = "",
+    token_hash: bytes = b"",
 ) -> Group:
     """Make the entry that opens a session. The secret itself never enters the log.
 
     Names are cut here: as long as a frame may be, one would make a group that no leader takes.
     """
     names = client_name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    proved = [identity] if identity else []
+    proved = [identity, token_hash] if token_hash else [identity] if identity else []
     return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names, *proved]))
 
 
-def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str]:
-    """Return (secret hash, timeout in ms, client name, origin, identity). Names are cut."""
+def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes]:
+    """Return the arguments of `encode_open`. Names are cut."""
     fields = unpack(payload)
     if type(fields) is list and len(fields) >= 3:
-        fields += [""] * (5 - len(fields))
-    kinds = [bytes, int, str, str, str]
+        fields += ["", "", b""][len(fields) - 3 :]
+    kinds = [bytes, int, str, str, str, bytes]
     if type(fields) is not list or [*map(type, fields)] != kinds or fields[1] < 1:
         raise RemoteProtocolError(
-            "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin, identity]"
+            "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin, "
+            "identity, token hash]"
         )
-    return fields[0], fields[1], fields[2][:CLIENT_NAME_MAX], fields[3][:CLIENT_NAME_MAX], fields[4]
+    secret_hash, timeout_ms, name, origin, identity, token_hash = fields
+    name, origin = name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
+    return secret_hash, timeout_ms, name, origin, identity, token_hash
 
 
 def encode_keep_alive(items: list[list[int]]) -> Group:

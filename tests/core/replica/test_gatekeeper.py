@@ -8,9 +8,11 @@ import pytest
 
 from folkmoot.core.audit import Audited
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
+from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica.status import ADMIN_OPERATIONS, metrics
 from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.sessions import hash_secret
+from folkmoot.core.types import NodeId
 from tests.core.scratch import named
 from tests.fuzz.clients import Client, pack
 from tests.fuzz.intruders import Intrusion
@@ -102,6 +104,36 @@ def test_tokens(end: str) -> None:
         world.members[1].replica.raft.state.unix_ms = lambda: 1000_000
     world.members.until(lambda: ann.is_closed, 2)
     assert Caller(world, token="c:right").greeting[0] == DENIED
+
+
+def test_a_session_is_not_taken_over_with_another_proof_of_the_same_name() -> None:
+    """It would outlive the revocation of the token that uses it."""
+    world = cluster()
+    world.members.do([0, "add_token", [ANN, hash_secret(b"c:right"), 1000]])
+    session = Caller(world, ANN).open()[0]
+    assert Caller(world, token="c:right").open()[0] == DENIED
+    resume = FrameType.RESUME_SESSION, session, SECRET, 0, 1
+    assert Caller(world, token="c:right").ask(*resume)[1] == "unknown"
+
+
+def test_a_raised_rate_holds_at_once() -> None:
+    world = cluster()
+    world.members.do([0, "set_quota", [ANN, {"rate": 1}]])
+    ann, read = Caller(world, ANN), [MINE, "size", []]
+    assert ann.read(*[read] * 10) == []
+    assert ann.read(read) == ["limit_exceeded"]
+    world.members.do([0, "set_quota", [ANN, {"rate": 1000}]])
+    assert ann.read(read) == []
+
+
+def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member() -> None:
+    """The only voter would take its directory for an old copy, and stop."""
+    world = cluster()
+    greeting = world.members[1].replica.greeting
+    greeting.check_certificate(NodeId(99), "node/3")
+    world.members.do([0, "set_rules", ["node/3", "", list(ACTIONS), False]])
+    with pytest.raises(RemoteProtocolError, match="a rule denies it everything"):
+        greeting.check_certificate(NodeId(99), "node/3")
 
 
 @pytest.mark.parametrize("identity", [ANN, "node/7", "client/root"])

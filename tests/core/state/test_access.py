@@ -300,6 +300,31 @@ def test_quota_of_sessions_by_the_narrowest_pattern() -> None:
     world.as_()
 
 
+def test_a_session_that_ended_early_counts_while_it_keeps_its_room() -> None:
+    world = World()
+    world.quota(sessions=2, watches=1)
+    first, it = world.as_(), named("m", "map")
+    first.do(it, "subscribe", "key", "a")
+    world.root.do(0, "end_session", first.id)
+    world.agree()
+    second = world.as_()
+    assert code(second.do(it, "subscribe", "key", "a")) == OVER
+    (opened,) = world.batch(encode_open(b"more", 1000, "", identity=ANN)).opened
+    assert code(opened.refused) == OVER
+    world.tick(1000)
+    assert code(world.as_().do(it, "subscribe", "key", "a")) != OVER
+
+
+def test_waits_for_a_counter_count_as_watches() -> None:
+    world = World()
+    world.quota(watches=1)
+    ann, it = world.as_(), named("c", "counter")
+    assert code(ann.do(it, "wait_for", 1, 5, None)) != OVER
+    assert code(ann.do(it, "wait_for", 2, 5, None)) == OVER
+    ann.do(it, "withdraw", 1)
+    assert code(ann.do(it, "wait_for", 3, 5, None)) != OVER
+
+
 def test_quota_of_resources() -> None:
     world = World(a="delete")
     world.quota(resources=2)
@@ -384,6 +409,27 @@ def test_a_token_is_revoked_by_its_id_and_the_other_outlasts_a_snapshot() -> Non
     assert world.root.do(0, "revoke_tokens", gone) == [gone]
     world.agree()
     assert world.ask(0, "show_policy", who="client/root")["tokens"] == [[kept, ANN, 1000]]
+
+
+def test_the_sessions_of_a_revoked_token_end_and_it_opens_none() -> None:
+    """A server that lags still lets the token in, so the log has to refuse it."""
+
+    def open_with(secret: bytes, digest: bytes) -> Any:
+        return world.batch(encode_open(secret, 1000, "", "", ANN, digest)).opened[0]
+
+    world, digests = World(door="lock"), (b"a" * 32, b"b" * 32)
+    gone, _ = (world.root.do(0, "add_token", ANN, one, 1000) for one in digests)
+    thief, honest = (Client(world, open_with(one, one).session_id) for one in digests)
+    door, token, _ = world.root.do(named("door", "lock"), "acquire", 1, None)
+    for client in thief, honest:
+        client.do(door, "acquire", 1, None)
+    world.agree()
+    world.root.do(0, "revoke_tokens", gone)
+    assert world.mux.sessions.get(thief.id) is None
+    world.root.do(door, "release", token)
+    assert world.ask(door, "describe")["holders"][0][1] == honest.id
+    assert code(open_with(b"again", digests[0]).refused) == DENIED
+    world.agree()
 
 
 @pytest.mark.parametrize("who", ["node/1", "client/*", "local", ""])
