@@ -455,3 +455,10 @@ async def test_a_function_that_runs_once_at_a_time() -> None:
             tasks.start_soon(skipped)
         with pytest.raises(folkmoot.UsageError, match="async def"):
             cluster.exclusive("job")(len)  # type: ignore[arg-type]
+
+
+@pytest.mark.anyio
+@pytest.mark.filterwarnings("error")
+async def test_who_names_no_configuration_is_not_warned_of_the_one_that_there_is() -> None:
+    async with folkmoot.open("memory://") as cluster, cluster.semaphore("s", permits=2).hold():
+        assert (await cluster.semaphore("s").describe()).holders

@@ -294,12 +294,27 @@ class Simulation:
         catch_up_s = (max(last) - min(last)) * ENTRY_S
         patience_s = REST_TIMEOUTS * timeout_s
         patience_s += TRANSFER_S if self.options.compacts else catch_up_s
-        self._within(patience_s, self._is_level, "servers have not caught up")
+        self._demand_level(patience_s, timeout_s)
         self._within(COMPACTED_S, self._is_compacted, "servers have not compacted their logs")
         for member in self.members.values():
             self.checks.settled(member)
         if self.options.compacts:
             self._compact_everything()
+
+    def _demand_level(self, patience_s: float, timeout_s: float) -> None:
+        """All servers have applied the same.
+
+        Where keep-alives come as often as heartbeats, followers hear of each commit only with the
+        next entry, so they are never level. Then they must have what the leader had a moment ago.
+        """
+        if self._is_level() or self.scheduler.run(self.scheduler.now + patience_s, self._is_level):
+            return
+        members = self.members.values()
+        newest = max(one.raft.last_index for one in members)
+        self.scheduler.run(self.scheduler.now + timeout_s)
+        if not all(one.is_up and one.multiplexer.index >= newest for one in members):
+            text = f"servers have not caught up {patience_s:g} s after healing"
+            raise Violation(f"Liveness: {text}\n{self.state()}")
 
     def _compact_everything(self) -> None:
         """Once more, and now up to the end: what is left of the log is what is to be kept."""

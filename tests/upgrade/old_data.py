@@ -17,13 +17,14 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 import anyio
 import anyio.abc
 import anyio.lowlevel
+import attrs
 
 import folkmoot
 
@@ -32,6 +33,7 @@ PROGRAM = (sys.executable, "-m", "folkmoot")
 PARTS = ("snapshot", "log")
 """Each resource is there twice: written before the backup, which compacts, and after it."""
 HOUR_S = 3600
+IS_SINCE_0_2 = not folkmoot.__version__.startswith("0.1.")
 
 
 class Tally(folkmoot.Machine):
@@ -91,6 +93,62 @@ async def write(cluster: folkmoot.Cluster, part: str) -> None:
     await cluster.resource(Tally, f"{part}/own").command("note", part)
 
 
+async def _write_since_0_2(cluster: folkmoot.Cluster, part: str) -> None:
+    await cluster.sorted_map(f"{part}/sorted_map").set_many({"b": 2, "a": 1})
+    for value in "xy":
+        await cluster.multi_map(f"{part}/multi_map").put("key", value)
+    await cluster.counter_map(f"{part}/counter_map").add("key", 5)
+    await cluster.set(f"{part}/set").add("element")
+    steps = cluster.list(f"{part}/list")
+    await steps.extend(["first", "third"])
+    await steps.insert(1, "second")
+    await cluster.tree(f"{part}/tree").create("/a/b", {"port": 80}, parents=True)
+    await cluster.id_generator(f"{part}/id_generator", block=10).next()
+    await cluster.latch(f"{part}/latch", count=3).count_down()
+    await cluster.rate_limiter(f"{part}/rate_limiter", rate=1, per=HOUR_S, burst=2).acquire()
+    jobs = cluster.queue(f"{part}/queue")
+    for job in ("done", "hopeless", "waiting"):
+        await jobs.put(job)
+    async with jobs.take():
+        pass
+    async with jobs.take() as task:
+        await task.fail(is_hopeless=True)
+    async with cluster.transaction() as both:
+        both.do(cluster.value(f"{part}/value").set, "set together")
+        both.do(jobs.put, "put together")
+
+
+async def read_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
+    """Return what the primitives hold that 0.1.0 did not have, as JSON has it."""
+    jobs = cluster.queue(f"{part}/queue")
+    found = {
+        "sorted_map": await cluster.sorted_map(f"{part}/sorted_map").items(),
+        "multi_map": sorted(await cluster.multi_map(f"{part}/multi_map").get("key")),
+        "counter_map": await cluster.counter_map(f"{part}/counter_map").items(),
+        "set": sorted(await cluster.set(f"{part}/set").elements()),
+        "list": await cluster.list(f"{part}/list").all(),
+        "tree": await cluster.tree(f"{part}/tree").get("/a/b"),
+        "latch": await cluster.latch(f"{part}/latch").count(),
+        "value": await cluster.value(f"{part}/value").get(),
+        "queue": [[one.id, one.value] for one in await jobs.next(10)],
+        "dead": [[one.id, one.value] for one in await jobs.dead()],
+        "ids": attrs.asdict(await cluster.id_generator(f"{part}/id_generator").describe()),
+    }
+    return dict(json.loads(json.dumps(found)))
+
+
+async def owned_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
+    """Return what sessions hold and wait for in those."""
+    shared = cluster.semaphore(f"{part}/semaphore"), cluster.read_write_lock(f"{part}/rw")
+    return {
+        "tokens": [[one.token for one in (await it.describe()).holders] for it in shared],
+        "group": [*await cluster.group(f"{part}/group").members()],
+        "registry": len(await cluster.registry(f"{part}/registry").instances("api")),
+        "keys": await cluster.map(f"{part}/owned").keys(),
+        "barrier": (await cluster.barrier(f"{part}/barrier", parties=2).describe()).waiting,
+    }
+
+
 async def read(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
     """Return what outlives sessions, as JSON has it."""
     users, topic = cluster.map(f"{part}/map"), cluster.topic(f"{part}/topic", count=3)
@@ -144,6 +202,22 @@ async def _occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGro
     tasks.start_soon(stay, cluster.topic(f"{part}/topic", count=3).cursor("idle", auto_ack=False))
     for watched in (users, election, cluster.lock(f"{part}/lock")):
         tasks.start_soon(stay, watched.watch())
+    if IS_SINCE_0_2:
+        await _write_since_0_2(cluster, part)
+        await cluster.map(f"{part}/owned").set("key", 1, owned=True)
+        await cluster.queue(f"{part}/taken").put("job")
+        for held in (
+            cluster.semaphore(f"{part}/semaphore", permits=2).hold(),
+            cluster.read_write_lock(f"{part}/rw").read(),
+            cluster.group(f"{part}/group").join({"cores": 8}),
+            cluster.registry(f"{part}/registry").register("api", "10.0.0.7:8000"),
+            cluster.queue(f"{part}/taken").take(),
+            cluster.double_barrier(f"{part}/double_barrier", parties=2),
+        ):
+            tasks.start_soon(stay, held)
+        tasks.start_soon(cluster.barrier(f"{part}/barrier", parties=2).wait)
+        schedule = cluster.schedule(f"{part}/schedule", every=HOUR_S)
+        tasks.start_soon(schedule.run, lambda _: anyio.lowlevel.checkpoint())
     await anyio.sleep(0.3)
 
 
@@ -166,6 +240,9 @@ async def _fill(
             "data": {part: await read(cluster, part) for part in PARTS},
             "grants": {part: await read_grants(cluster, part) for part in PARTS},
         }
+        if IS_SINCE_0_2:
+            found["data since 0.2"] = {part: await read_since_0_2(cluster, part) for part in PARTS}
+            found["owned since 0.2"] = {one: await owned_since_0_2(cluster, one) for one in PARTS}
         await anyio.sleep(0.5)
         keep()
         tasks.cancel_scope.cancel()
@@ -213,7 +290,49 @@ async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
 
 def _copy(work: Path, kept: Path) -> None:
     """Nothing is written at this moment, so the copy is what a kill would leave."""
-    shutil.copytree(work, kept, ignore=shutil.ignore_patterns("LOCK", "*.toml"))
+    shutil.copytree(work, kept, ignore=shutil.ignore_patterns("LOCK", "*.toml", "certs", "trust"))
+
+
+async def _secured(work: Path, kept: Path) -> None:
+    """One server with encrypted files, rules, a quota, and a session that a token has opened."""
+    configure(work, [27400, 27401])
+    url = "folkmoot://127.0.0.1:27401"
+    await anyio.run_process([*PROGRAM, "keyring", "init", "keyring"], cwd=work)
+    async with secured_server(work, url) as run:
+        for line in ("access allow cron jobs write lock", "access quota cron --sessions 5"):
+            await run(line)
+        token = (await run("token issue cron --days 3650")).strip()
+        await run("access on")
+        config = folkmoot.ClientConfig(session_timeout_s=HOUR_S)
+        async with folkmoot.open(url, config=config, tls=work / "trust", token=token) as cluster:
+            await cluster.lock("jobs/lock").acquire()
+            await run("snapshot save backup.fm")
+            await cluster.map("jobs/map").set("key", "behind the snapshot")
+            (work / "policy.json").write_text(await run("--json access ls"))
+            await anyio.sleep(0.5)
+            _copy(work, kept)
+
+
+@contextlib.asynccontextmanager
+async def secured_server(work: Path, url: str) -> AsyncIterator[Callable[[str], Awaitable[str]]]:
+    """Run node-1.toml with its keyring and new certificates; yield what runs a command as root."""
+
+    async def run(line: str, tls: str = "certs/client-root") -> str:
+        environment = {**os.environ, "FOLKMOOT_URL": url, "FOLKMOOT_TLS_DIRECTORY": tls}
+        done = await anyio.run_process([*PROGRAM, *line.split()], cwd=work, env=environment)
+        return done.stdout.decode()
+
+    for line in ("certs init --cluster old", "certs issue node 1", "certs issue client root"):
+        await run(line, tls="")
+    (work / "trust").mkdir()
+    shutil.copy(work / "certs/node-1/ca.crt", work / "trust")
+    settings = "--set=storage.keyring=keyring", "--set=tls.directory=certs/node-1"
+    command = [*PROGRAM, "server", "--config=node-1.toml", *settings]
+    async with await anyio.open_process(command, cwd=work, stdout=None, stderr=None) as server:
+        try:
+            yield run
+        finally:
+            server.kill()
 
 
 async def main(archive: str) -> None:
@@ -228,6 +347,8 @@ async def main(archive: str) -> None:
             "one": await _servers(work / "one", kept / "one", 1),
             "three": await _servers(work / "three", kept / "three", 3),
         }
+        if IS_SINCE_0_2:
+            await _secured(work / "secured", kept / "secured")
         (kept / "expected.json").write_text(json.dumps(found, indent=1))
         with tarfile.open(archive, "w:xz") as tar:
             tar.add(kept, arcname=".")

@@ -15,6 +15,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.processes import LocalCluster, LocalServer, plan
+from tests.upgrade import old_data
 from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
@@ -68,6 +69,11 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
         grants = expected["grants"][part]
         assert await read(cluster, part) == expected["data"][part]
         assert await read_grants(cluster, part) == grants
+        if "data since 0.2" in expected:
+            assert await old_data.read_since_0_2(cluster, part) == expected["data since 0.2"][part]
+            assert (
+                await old_data.owned_since_0_2(cluster, part) == expected["owned since 0.2"][part]
+            )
         await cluster.lock(f"{part}/lock").break_lock()
         session, token = (await read_grants(cluster, part))["holder"]
         assert session == grants["waiters"][0]
@@ -100,6 +106,19 @@ async def test_servers_keep_their_data_and_sessions(
         run("snapshot", "save", str(tmp_path / "new.fm"), "--url", servers.url)  # this compacts
     async with serving(servers) as cluster:
         assert {part: await read(cluster, part) for part in data} == data
+
+
+@pytest.mark.usefixtures("expected")
+async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path: Path) -> None:
+    work = tmp_path / "secured"
+    if not work.is_dir():
+        pytest.skip("that release had neither")
+    async with old_data.secured_server(work, lay_out(work, 1).url) as run_as_root:
+        assert await run_as_root("get jobs/map key") == "behind the snapshot\n"
+        assert await run_as_root("--json access ls") == (work / "policy.json").read_text()
+        assert "client/cron" in await run_as_root("--json status --sessions")
+        await run_as_root("token revoke cron")
+        assert "client/cron" not in await run_as_root("--json status --sessions")
 
 
 @pytest.mark.parametrize("source", ["backup", "directory"])

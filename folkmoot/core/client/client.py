@@ -275,7 +275,7 @@ class Client:
             held = (known.target.type_version, known.target.config)
             if known.target.is_refused:
                 known.target.configure(type_version, config)
-            elif held != (type_version, config):
+            elif held != (type_version, config or held[1]):  # who names none takes it as it is
                 text = f"{type_name} {name!r} is held here with version and configuration {held}"
                 warn(f"{text}; {(type_version, config)} is passed over")
             return known
