@@ -16,6 +16,7 @@ import trio
 import folkmoot
 from folkmoot.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
+from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
 from folkmoot.transport.tcp import TcpTransport
 from tests.core.client.test_timeouts import in_virtual_time, world
@@ -462,3 +463,25 @@ async def test_a_function_that_runs_once_at_a_time() -> None:
 async def test_who_names_no_configuration_is_not_warned_of_the_one_that_there_is() -> None:
     async with folkmoot.open("memory://") as cluster, cluster.semaphore("s", permits=2).hold():
         assert (await cluster.semaphore("s").describe()).holders
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
+async def test_a_directory_with_somebodys_files_is_refused(tmp_path: Path, name: str) -> None:
+    """Reproduces files that were deleted as the remains of a crash."""
+    (tmp_path / name).parent.mkdir()
+    (tmp_path / name).write_text("mine")
+    with pytest.raises(folkmoot.StorageError, match=f"{name} is not Folkmoot's"):
+        await folkmoot.open(tmp_path).start()
+    assert (tmp_path / name).read_text() == "mine"
+
+
+def test_a_relative_directory_stays_where_it_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    files = DirectoryFiles("data")
+    monkeypatch.chdir("data")
+    files.create("one")
+    files.close()
+    assert (tmp_path / "data" / "one").exists()

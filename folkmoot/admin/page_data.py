@@ -73,8 +73,8 @@ class Parameters:
         return int(text)
 
 
-_CENSORED = ("differing", "storage", *UNNAMED)
-"""What else of a server's own answer goes by the rights of who asks."""
+_BY_RIGHTS = ("differing", "storage", *UNNAMED)
+"""What else of a server's own answer goes by the rights of who asks (`Gatekeeper.censored`)."""
 
 
 class Members:
@@ -97,7 +97,7 @@ class Members:
         # These depend on the rights of who looks.
         seen = {key: own[key] for key in ("sessions", "resources", "broken")}
         if isinstance(kept := self._answers[""], Mapping):  # as it was told to who looked before
-            self._answers[""] = {**kept, **{key: own[key] for key in _CENSORED}}
+            self._answers[""] = {**kept, **{key: own[key] for key in _BY_RIGHTS}}
         answers = [
             (address, {**one, **seen} if isinstance(one, Mapping) else one)
             for address, one in self._answers.items()

@@ -11,7 +11,7 @@ import anyio
 import attrs
 
 from folkmoot.cli import doctor_host
-from folkmoot.cli.members import ask, look
+from folkmoot.cli.members import ask_member, look
 from folkmoot.cli.options import Options
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConnectionLost, FolkmootError
@@ -105,7 +105,7 @@ class Checkup:
         if self._is_server:
             return []
         try:
-            report = await ask(member.client_address, "report", timeout_s=timeout_s)
+            report = await ask_member(member, "report", timeout_s=timeout_s)
         except FolkmootError as error:
             advice = "It tells more to an administrator, once it has had a leader."
             return [Finding(State.UNKNOWN, "its machine", str(error), advice)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -89,11 +89,12 @@ def status(options: Options, file: Path, wait: bool) -> int:
     from folkmoot.cli import running
     from folkmoot.core.storage.keyring import Keyring
 
-    wanted = Keyring.load(str(file)).current_id
-    return running.run(lambda signals: _status(options, wanted, wait=wait))
+    found = Keyring.load(str(file))
+    known = [key.id for key in found.keys]
+    return running.run(lambda signals: _status(options, found.current_id, known, wait=wait))
 
 
-async def _status(options: Options, wanted: str, *, wait: bool) -> int:
+async def _status(options: Options, wanted: str, known: Collection[str], *, wait: bool) -> int:
     import anyio
 
     from folkmoot.cli.members import look
@@ -102,7 +103,7 @@ async def _status(options: Options, wanted: str, *, wait: bool) -> int:
     said = ""
     while True:
         view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
-        left = unfinished(view, wanted)
+        left = unfinished(view, wanted, known)
         if not (left and wait):
             break
         if left != said:
@@ -118,13 +119,19 @@ async def _status(options: Options, wanted: str, *, wait: bool) -> int:
     return ExitCode.REFUSED if left else ExitCode.OK
 
 
-def unfinished(view: ClusterView, wanted: str) -> str:
+def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
     """Say why the cluster may need another key than this, or has plain data; empty if neither."""
     for one in view.members:
         if one.status is None:
             return f"member {one.node_id} does not answer, and may need any key: start it"
         if not one.storage.get("key"):
             return f"member {one.node_id} does not encrypt: set storage.keyring, and restart it"
+        used = {one.storage["key"], *one.storage.get("bytes_by_key", ())} - {"plain"}
+        if one.storage["key"] != wanted and (lacking := sorted(used - {*known})):
+            return (
+                f"member {one.node_id} needs key {lacking[0]}, which this keyring lacks: it is an "
+                "old copy, or another one. Do NOT put it in the place of that member's"
+            )
         if one.storage["key"] != wanted:
             return (
                 f"member {one.node_id} writes with key {one.storage['key']}, not {wanted}: give "

@@ -52,14 +52,13 @@ async def _show(options: Options) -> int:
 async def _transfer(options: Options, node: int) -> int:
     import anyio
 
-    from folkmoot.cli.members import ask
+    from folkmoot.cli.members import ask_member
 
     before, view = await _leader(options)
     if node:
         view.member(node)
     if node != before.node_id:
-        address = before.client_address
-        await ask(address, "transfer_leader", node, timeout_s=options.timeout)
+        await ask_member(before, "transfer_leader", node, timeout_s=options.timeout)
         options.applied = "maybe"
         with anyio.move_on_after(options.timeout):
             while True:

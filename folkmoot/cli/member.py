@@ -28,7 +28,7 @@ from folkmoot.core.errors import (
 )
 
 if TYPE_CHECKING:
-    from folkmoot.views.members import ClusterView
+    from folkmoot.views.members import ClusterView, MemberView
 
 POLL_S = 0.2
 ASK_AGAIN_S = 0.02
@@ -182,14 +182,16 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
     """
     import anyio
 
-    from folkmoot.cli.members import ask
+    from folkmoot.cli.members import ask_member
 
     give_up_at = anyio.current_time() + options.timeout
     with ExitStack() as in_doubt:
         while True:
             try:
                 leader, question = _leader(view), (change.node, _entry(view), *change.arguments)
-                entry = await ask(leader, change.operation, *question, timeout_s=options.timeout)
+                entry = await ask_member(
+                    leader, change.operation, *question, timeout_s=options.timeout
+                )
                 if entry:
                     return int(entry)
                 if anyio.current_time() >= give_up_at:
@@ -342,10 +344,10 @@ def _parts(view: ClusterView) -> dict[int, str]:
     return {one.node_id: one.part for one in view.members}
 
 
-def _leader(view: ClusterView) -> str:
+def _leader(view: ClusterView) -> MemberView:
     if view.leader is None:
         raise NoLeader(_no_leader(view))
-    return view.leader.client_address
+    return view.leader
 
 
 def _no_leader(view: ClusterView) -> str:

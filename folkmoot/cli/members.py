@@ -19,21 +19,31 @@ from folkmoot.core.errors import (
     OtherCluster,
     PermissionDenied,
 )
-from folkmoot.views.members import ClusterView, merge, newness
+from folkmoot.views.members import ClusterView, MemberView, merge, newness
 
 
-async def ask(address: str, operation: str, *arguments: object, timeout_s: float) -> Any:
-    """Ask the one server at `address`; return its answer.
+async def ask(
+    address: str, operation: str, *arguments: object, timeout_s: float, cluster_id: str = ""
+) -> Any:
+    """Ask the one server at `address`, if it is of that cluster; return its answer.
 
     Raises ConnectionLost naming the address, RemoteProtocolError for what is no folkmoot server,
     and what the server itself answered with.
     """
     try:
         with anyio.fail_after(timeout_s):
-            async with conversation(address, timeout_s=timeout_s) as talk:
+            async with conversation(address, timeout_s=timeout_s, cluster_id=cluster_id) as talk:
                 return await talk.ask(operation, *arguments)
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+
+
+async def ask_member(
+    member: MemberView, operation: str, *arguments: object, timeout_s: float
+) -> Any:
+    """Ask a member that `look` has found, and no server of another cluster in its place."""
+    address, cluster_id = member.address_from_here, member.cluster_id
+    return await ask(address, operation, *arguments, timeout_s=timeout_s, cluster_id=cluster_id)
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
@@ -50,12 +60,17 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
         raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
     _check_one_cluster(answers)
     newest = max(known, key=_authority)
+    ours = {address: one for address, one in answers.items() if not _is_foreign(one, newest)}
     while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:
         answers |= await _ask_all(sorted(others), timeout_s)
-        known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
-        ours = [status for status in known if status["cluster_id"] == newest["cluster_id"]]
-        newest = max(ours, key=_authority)
-    return merge(newest["members"], list(answers.items()))
+        ours = {address: one for address, one in answers.items() if not _is_foreign(one, newest)}
+        newest = max((one for one in ours.values() if isinstance(one, Mapping)), key=_authority)
+    return merge(newest["members"], list(ours.items()))
+
+
+def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, Any]) -> bool:
+    """Say whether another cluster has answered, as it may at the address of a dead member."""
+    return isinstance(answer, Mapping) and answer["cluster_id"] != ours["cluster_id"]
 
 
 def _authority(status: Mapping[str, Any]) -> tuple[int, bool, int]:

@@ -82,8 +82,11 @@ def replayed(options: Options, member: StoppedMember, lost: Collection[str] = ()
 def _leave_out(member: StoppedMember, error: Exception, lost: Collection[str]) -> list[str]:
     """Have a resource broken where its machine stops a server; else cut the log off there."""
     cause = error.__cause__ if isinstance(error, EntryFault) else error
-    if cause is not None and isinstance(cause.__cause__, KeyboardInterrupt):
-        raise cause.__cause__  # a signal came while a machine ran, which is no fault of that
+    behind: BaseException | None = error
+    while behind is not None:
+        if isinstance(behind, KeyboardInterrupt):
+            raise behind from None  # a signal is no fault of the entry that it has interrupted
+        behind = behind.__cause__ or behind.__context__
     known = member.store.known_faults
     if isinstance(cause, MachineMissing):
         if any(one.type_name not in lost for one in cause.resources):

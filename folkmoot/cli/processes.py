@@ -22,7 +22,7 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import anyio
@@ -304,10 +304,10 @@ def _client_of(cluster: LocalCluster) -> Iterator[None]:
 
 @contextlib.contextmanager
 def newcomer(
-    addresses: Sequence[str], machines: Sequence[str], tls: str = ""
+    addresses: Sequence[str], machines: Sequence[str], tls: str, has_left: Callable[[], bool]
 ) -> Iterator[LocalServer]:
     """Lay out a server that joins the cluster at these client addresses, in a temporary directory
-    that is removed at the end, as is the server.
+    that is removed at the end, as is the server. It stays while the cluster may count on its vote.
 
     `tls` is a client's folder, of `up --tls`: the authority beside it certifies the server.
     """
@@ -329,7 +329,8 @@ def newcomer(
         yield server
     finally:
         server.kill()
-        shutil.rmtree(directory, ignore_errors=True)
+        if has_left() or not (directory / "data" / "MANIFEST").exists():
+            shutil.rmtree(directory, ignore_errors=True)
 
 
 def plan(nodes: int, port: int) -> list[Member]:

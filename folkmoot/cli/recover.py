@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import shutil
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -59,14 +58,14 @@ If a majority of the old members can still be started, do that instead."""
     type=Whole(min=1),
     multiple=True,
     metavar="N",
-    help="Member N is lost, whatever listens at its address; once for each.",
+    help="Member N is lost, and is not asked, whatever is at its address; once for each.",
 )
 @click.option(
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
     help="How far tokens and versions are moved up. Take more than the last time where the same "
-    "old cluster was recovered or restored before.  [default 500000000]",
+    "old cluster was recovered or restored before.  [default 300000000]",
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @machine_option
@@ -98,13 +97,17 @@ def recover(
     from folkmoot.core.snapshot.new_cluster import RECOVERY_BUMP
 
     old, kinds = directory.absolute(), [load_machine(one) for one in machines]
-    made = _place_beside(old) if to is None else to.absolute()
+    if to is None and old.is_mount():
+        raise click.UsageError(f"{directory} is a mount point: give --to, and a directory below it")
+    made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
     config, before = _new_member(options, old, made, address)
     backup = made.with_name(f"{made.name}.backup.partial")
     try:
         # Locked up to the exchange: a server that started meanwhile would have its writes lost.
         with saved_offline(options, backup, old, kinds, force=True, before=None) as saved:
             _check_lost(options, backup, config, before, lost)
+            if to is None:
+                _move_leftover_aside(options, made, old)
             restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
             options.applied = "maybe"
             kept = _take_its_place(made, old) if to is None else old
@@ -132,27 +135,18 @@ def _tell(
         )
 
 
-def _place_beside(old: Path) -> Path:
-    """Return where the new directory is made, and clear away what an earlier try has left there."""
-    from folkmoot.core.identity import NO_CLUSTER
-    from folkmoot.core.storage.files import DirectoryFiles
-    from folkmoot.core.storage.manifest import NAME, load_manifest
-
-    if old.is_mount():
-        raise click.UsageError(f"{old} is a mount point: give --to, and a directory below it")
-    made = old.with_name(f"{old.name}.recovering.partial")
-    if (made / NAME).exists() and load_manifest(DirectoryFiles(made)).cluster_id != NO_CLUSTER:
-        made.rename(_free_name(old))  # cut short behind the exchange: this is the original
-    elif made.is_dir():
-        shutil.rmtree(made)
-    return made
+def _move_leftover_aside(options: Options, made: Path, old: Path) -> None:
+    """Keep what an earlier try has left: cut short behind the exchange, that is the original."""
+    if made.exists():
+        aside = made.rename(_free_name(old, "interrupted"))
+        options.notice(f"what an earlier try has left is kept in {aside}")
 
 
 def _take_its_place(made: Path, old: Path) -> Path:
     """Put the new directory in the place of the old one; return where that is kept."""
     from folkmoot.core.storage.files import DirectoryFiles
 
-    kept = _free_name(old)
+    kept = _free_name(old, "before")
     exchange(made, old)
     made.rename(kept)
     DirectoryFiles(old.parent).sync_dir()
@@ -265,9 +259,9 @@ def exchange(one: Path, other: Path) -> None:
         beside.rename(one)
 
 
-def _free_name(directory: Path) -> Path:
+def _free_name(directory: Path, word: str) -> Path:
     number = 1
-    while (found := directory.with_name(f"{directory.name}.before-{number}")).exists():
+    while (found := directory.with_name(f"{directory.name}.{word}-{number}")).exists():
         number += 1
     return found
 
@@ -290,7 +284,7 @@ def drain(options: Options, node: int, undo: bool) -> int:
 async def _drain(options: Options, node: int, *, undo: bool) -> int:
     import anyio
 
-    from folkmoot.cli.members import ask, look
+    from folkmoot.cli.members import ask_member, look
     from folkmoot.core.errors import ConnectionLost, Unavailable
     from folkmoot.url import addresses_of
 
@@ -307,7 +301,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
         )
     said = ""
     while True:
-        left = await ask(found.client_address, "drain", not undo, timeout_s=options.timeout)
+        left = await ask_member(found, "drain", not undo, timeout_s=options.timeout)
         options.applied = "maybe"
         if undo or not (left["sessions"] or left["leads"]):
             break

@@ -68,9 +68,9 @@ class Conversation:
         _, index, _, _ = await self._next(FrameType.READ_RESULTS, self._timeout_s)
         return int(index)
 
-    async def greet(self) -> None:
+    async def greet(self, cluster_id: str) -> None:
         """Say who we are; nothing is answered that need be waited for."""
-        await self._send(hello_frame(b"", _NAME, _tls().token))
+        await self._send(hello_frame(bytes.fromhex(cluster_id), _NAME, _tls().token))
 
     async def _send(self, data: bytes) -> None:
         try:
@@ -125,8 +125,10 @@ def _read_once(config: TlsConfig) -> Credentials | None:
 
 
 @asynccontextmanager
-async def conversation(address: str, *, timeout_s: float) -> AsyncIterator[Conversation]:
-    """Connect to the one server at `address`."""
+async def conversation(
+    address: str, *, timeout_s: float, cluster_id: str = ""
+) -> AsyncIterator[Conversation]:
+    """Connect to the one server at `address`. One of another cluster than `cluster_id` refuses."""
     host, port = parse_address(address)
     credentials = _read_once(_tls())
     try:
@@ -141,5 +143,5 @@ async def conversation(address: str, *, timeout_s: float) -> AsyncIterator[Conve
         raise ConnectionLost(f"{address}: {cause_of(error)}") from None
     async with stream:
         talk = Conversation(address, stream, timeout_s)
-        await talk.greet()
+        await talk.greet(cluster_id)
         yield talk

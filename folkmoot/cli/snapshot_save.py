@@ -191,7 +191,9 @@ async def save_online(
     """Save from the leader."""
     with target(path, force=force, encrypt_for=encrypt_for) as file:
         view, leader = await _leader(options)
-        async with conversation(leader.client_address, timeout_s=options.timeout) as talk:
+        async with conversation(
+            leader.address_from_here, timeout_s=options.timeout, cluster_id=leader.cluster_id
+        ) as talk:
             writer = _begin(file, talk, await _prepared(options, talk))
             with progress(options, "saving", writer.table.size_bytes) as bar:
                 async for number, data in _chunks(talk, writer):

@@ -135,12 +135,12 @@ async def watch_members(options: Options, interval_s: float) -> int:
 
 async def show_sessions(options: Options) -> int:
     """Print the sessions that the leader knows, or else the first server that answers."""
-    from folkmoot.cli.members import ask
+    from folkmoot.cli.members import ask_member
 
     view = await _look(options)
     member = view.leader or next(member for member in view.members if member.status)
-    found: list[dict[str, object]] = await ask(
-        member.client_address, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout
+    found: list[dict[str, object]] = await ask_member(
+        member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout
     )
     columns = {
         "session_id": "session",

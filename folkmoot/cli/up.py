@@ -116,8 +116,8 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
     from folkmoot.cli.processes import newcomer
     from folkmoot.url import addresses_of
 
-    tls = options.load().client.tls.directory
-    with newcomer(addresses_of(options.url), machines, tls) as server:
+    tls, has_left = options.load().client.tls.directory, False
+    with newcomer(addresses_of(options.url), machines, tls, lambda: has_left) as server:
         server.start()
         address = server.member.client_address
 
@@ -132,8 +132,16 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
                 await anyio.sleep(WATCH_INTERVAL_S)
             options.out.line(server.last_words())
         finally:
-            with anyio.CancelScope(shield=True), anyio.move_on_after(READY_TIMEOUT_S):
-                await leave(options, server.member.peer_address)
+            try:
+                with anyio.move_on_after(READY_TIMEOUT_S, shield=True):
+                    await leave(options, server.member.peer_address)
+                    has_left = True
+            finally:
+                if not has_left and (server.config_path.parent / "data" / "MANIFEST").exists():
+                    options.notice(
+                        "it could not leave, and the cluster may need its vote: start it again by "
+                        f"`folkmoot server --config {server.config_path}`, then remove the member"
+                    )
     return ExitCode.UNAVAILABLE
 
 

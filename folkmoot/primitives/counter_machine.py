@@ -149,10 +149,6 @@ class CounterMachine(WaitingMachine):
         """For ever, if it has bounds: a client that names none would make it anew without them."""
         return 0 if (self._low, self._high) == (INT_MIN, INT_MAX) else INT_MAX
 
-    def watches_of(self, session: int) -> int:
-        """Count waits, too: they need no more than the right to read."""
-        return super().watches_of(session) + self._waits.count(session)
-
     def is_empty(self) -> bool:
         """Say whether the counter has its first value, and nobody waits."""
         return self._value == self._initial and not self._waits

@@ -36,6 +36,20 @@ class MemberView:
     sent: Mapping[str, object] | None = None
     """What the leader says of a snapshot that it sends to it."""
 
+    reached_at: tuple[str, ...] = ()
+    """Where it has answered: through a tunnel, say, that is not its own address."""
+
+    @property
+    def address_from_here(self) -> str:
+        """Where to ask it. Its own address if that works: another may lead to any member."""
+        is_direct = self.client_address in self.reached_at or not self.reached_at
+        return self.client_address if is_direct else self.reached_at[0]
+
+    @property
+    def cluster_id(self) -> str:
+        """The cluster that it has said it is of, in hex; empty if it has not."""
+        return str((self.status or {}).get("cluster_id", ""))
+
     @property
     def snapshot(self) -> dict[str, object] | None:
         """How far the snapshot is that it gets, if it gets one."""
@@ -199,12 +213,9 @@ def merge(
     members: Sequence[Mapping[str, Any]],
     answers: Sequence[tuple[str, Mapping[str, Any] | FolkmootError]],
 ) -> ClusterView:
-    """Put the answers together. Pure."""
-    found = [status for _, status in answers if isinstance(status, Mapping)]
-    newest = max(found, key=newness, default={})
-    # At an address that was given there may be a server of another cluster.
-    ours = [one for one in found if one.get("cluster_id") == newest.get("cluster_id")]
-    statuses = {status["node_id"]: status for status in ours}
+    """Put the answers of one cluster's members together. Pure."""
+    found = {address: status for address, status in answers if isinstance(status, Mapping)}
+    statuses = {status["node_id"]: status for status in found.values()}
     troubles = {
         address: str(error).removeprefix(address).lstrip(": ")
         for address, error in answers
@@ -232,6 +243,7 @@ def merge(
             else troubles.get(member["client_address"], "another server answers at its address"),
             lag=lags.get(member["node_id"]),
             sent=sent.get(member["node_id"]),
+            reached_at=tuple(at for at in found if found[at]["node_id"] == member["node_id"]),
         )
         for member in members
     )

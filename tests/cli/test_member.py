@@ -65,7 +65,7 @@ def demote(
             raise found
         return found
 
-    async def ask(address: str, *question: Any, timeout_s: float) -> int:
+    async def ask(address: str, *question: Any, **options: object) -> int:
         asked.append(question)
         entry = entries.pop(0)
         if isinstance(entry, Exception):
@@ -151,7 +151,7 @@ def test_addresses_of_two_clusters_are_refused(monkeypatch: pytest.MonkeyPatch) 
     higher term was believed.
     """
 
-    async def ask(address: str, *question: Any, timeout_s: float) -> Any:
+    async def ask(address: str, *question: Any, **options: object) -> Any:
         return {**view(5, 40, voter=True).best, "cluster_id": f"cluster of {address}"}
 
     monkeypatch.setattr(members, "ask", ask)
@@ -169,7 +169,7 @@ def test_the_members_are_those_of_the_newest_answer(monkeypatch: pytest.MonkeyPa
         "m1:1": view(42, 43, voter=False).best,
     }
 
-    async def ask(address: str, *question: Any, timeout_s: float) -> Any:
+    async def ask(address: str, *question: Any, **options: object) -> Any:
         return {**answers[address], "cluster_id": "ours"}
 
     monkeypatch.setattr(members, "ask", ask)

@@ -2,6 +2,9 @@
 
 from typing import Any
 
+import pytest
+
+from folkmoot.cli.keyring import unfinished
 from folkmoot.cli.status import Rate, rows
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.views.members import ClusterView, merge
@@ -103,3 +106,9 @@ def test_a_member_that_has_just_moved_is_shown_where_it_says_that_it_is() -> Non
     moved["members"] = [one | {"client_address": "there:1"} for one in MEMBERS]
     found = view(answer(1, "leader", 2), moved)
     assert [one.client_address for one in found.members] == ["c:1", "there:1", "c:3"]
+
+
+@pytest.mark.parametrize(("known", "advice"), [("ab", "give it this keyring"), ("a", "Do NOT")])
+def test_a_member_is_not_to_be_given_a_keyring_that_lacks_its_key(known: str, advice: str) -> None:
+    storage = {"key": "b", "bytes_by_key": {"plain": 5, "b": 5}}
+    assert advice in unfinished(view(answer(1, "leader", 2) | {"storage": storage}), "a", [*known])

@@ -11,6 +11,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli import recover
 from folkmoot.core.errors import DirectoryLocked
+from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.primitives.map_machine import MapMachine
 from tests.cli.test_keyring import plant, run
@@ -61,6 +62,28 @@ def test_ctrl_c_in_a_machine_is_no_fault_of_it(
 
 
 @pytest.mark.usefixtures("data")
+def test_nor_is_one_that_has_made_something_else_fail(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces a log that was cut off where a signal came between two entries."""
+
+    def interrupted(*_: object) -> None:
+        try:
+            raise KeyboardInterrupt
+        finally:
+            raise LookupError
+
+    monkeypatch.setattr(Multiplexer, "apply", interrupted)
+    assert run(RECOVER) == 130
+
+
+@pytest.mark.usefixtures("data")
+def test_the_bump_is_the_one_that_is_given(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(f"{RECOVER} --bump 5000") == 0
+    capsys.readouterr()
+    assert run("--json snapshot save after --data data") == 0
+    assert 5000 < json.loads(capsys.readouterr().out)["index"] < 5100
+
+
+@pytest.mark.usefixtures("data")
 def test_what_is_left_out_is_told(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -68,6 +91,8 @@ def test_what_is_left_out_is_told(
     assert run(f"{RECOVER} --json") == 0
     (left,) = json.loads(capsys.readouterr().out)["left_out"]
     assert "which is broken" in left
+    assert run(RECOVER) == 0
+    assert f"left out: {left}" in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("data")
@@ -95,13 +120,14 @@ def test_the_original_is_kept_by_a_second_try(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(recover, "exchange", interrupted)
     assert run(RECOVER) == 130
     assert run(RECOVER) == 0
-    assert Path("data.before-1/MANIFEST").read_bytes() == original
+    assert Path("data.interrupted-1/MANIFEST").read_bytes() == original
 
 
 @pytest.mark.usefixtures("data")
 def test_tokens_rise_when_an_older_backup_is_restored_after_a_recovery() -> None:
     assert run("snapshot save backup --data data") == 0
-    assert run(RECOVER) == 0
+    for _ in range(3):
+        assert run(RECOVER) == 0
     assert run("snapshot save after --data data") == 0
     tokens = []
     for name, bump in ("after", "--bump 1"), ("backup", ""):

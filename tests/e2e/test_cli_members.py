@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import attrs
 import pytest
@@ -224,6 +226,25 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     assert made.rows == [[f"{directory}-new", str(directory)]]
 
 
+def test_members_without_a_leader_count_if_they_are_a_majority_with_this_one(
+    operator: Operator,
+) -> None:
+    machines = operator.machines
+    operator.begin(2, 3, 4)
+    for number in (1, 2, 3, 4):
+        machines.kill(number)
+    directory = machines.directory / "4"
+    command = "recover", str(directory), "--force-new-cluster", "--yes"
+    command_to = *command, "--address", operator.address(4), "--to"
+    for number in 1, 2:  # with this one, two of four; then three
+        machines.start(number)
+        while operator.run("--url", f"folkmoot://{machines.client[number]}", "status").out == "":
+            """It does not answer yet."""
+        done = operator.run(*command_to, f"{directory}-{number}")
+        assert done.code == (ExitCode.OK if number == 1 else ExitCode.USAGE), done.err
+        assert (f"member 2: {machines.client[2]} answers" in done.err) == (number == 2)
+
+
 def test_up_add_says_why_its_server_does_not_start(operator: Operator) -> None:
     """Reproduces a command that waited for ever for a server that had been refused."""
     operator.machines.start(1, "--machine", "tests.upgrade.old_data:Tally")
@@ -263,3 +284,24 @@ def test_up_add_is_one_more_member_until_it_is_interrupted(operator: Operator) -
         finally:
             process.kill()
     assert operator.parts() == {1: "voter"}
+
+
+def test_up_add_keeps_the_data_of_a_voter_that_cannot_leave(
+    operator: Operator, tmp_path: Path
+) -> None:
+    """Reproduces a cluster that never had a majority again."""
+    operator.begin()
+    url = f"folkmoot://{operator.machines.client[1]}"
+    command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]
+    more: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, **more) as process:
+        try:
+            assert process.stdout is not None
+            assert "is a member" in process.stdout.readline()
+            operator.machines.kill(1)
+            process.send_signal(signal.SIGINT)
+            _, said = process.communicate(timeout=20)
+        finally:
+            process.kill()
+    (kept,) = tmp_path.glob("folkmoot-*/data/MANIFEST")
+    assert f"folkmoot server --config {kept.parents[1]}" in said

@@ -223,6 +223,21 @@ def test_keys_are_not_interned_where_they_would_never_be_freed(padding: int) -> 
         assert (found is key) != codec._KEYS_LEAK
 
 
+@pytest.mark.parametrize("padding", [0, 1000])
+def test_nor_when_they_are_packed(padding: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`pack` decodes what it has made, to check it."""
+    allowed: list[int] = []
+    decode = codec._decode
+
+    def noting(data: bytes, **options: Any) -> Any:
+        allowed.append(options.get("max_map_len", -1))
+        return decode(data, **options)
+
+    monkeypatch.setattr(codec, "_decode", noting)
+    pack({"a key": bytes(padding)})
+    assert allowed == [0 if codec._KEYS_LEAK else -1]
+
+
 def test_the_pythons_that_never_free_keys_are_recognised() -> None:
     if "free-threading" not in sys.version:
         assert codec._keys_leak() == ((3, 12) <= sys.version_info < (3, 12, 7))

@@ -198,8 +198,8 @@ class Greeting:
     def check_certificate(self, node_id: NodeId, identity: str | None) -> None:
         """Raise RemoteProtocolError unless a link of this identity may speak for that member.
 
-        Where no certificate is known for a member, any will do that is neither retired nor shut
-        out: the cluster has just begun or turned to TLS, and its leader is about to note them.
+        Where no certificate is known for a member, any but a retired one will do: the cluster has
+        just begun or turned to TLS, and its leader is about to write them down.
         """
         raft, own = self._replica.raft, self._replica.node_id
         present = raft.configuration
@@ -213,12 +213,14 @@ class Greeting:
             raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
         if present.is_retired(identity):
             raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
-        if self._replica.gatekeeper.policy.shuts_out(identity):
-            raise RemoteProtocolError(f"{refused}: a rule denies it everything")
         # Who has a leader learns of new members from it. A lone voter: see `Standing.outgrown`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
         if is_unknown and raft.is_led(self._replica.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
+        # Only a lone voter goes by the rules: others may have old ones, and refuse their leader.
+        is_shut_out = self._replica.gatekeeper.policy.shuts_out(identity)
+        if is_unknown and is_shut_out and present.is_alone(own):
+            raise RemoteProtocolError(f"{refused}: a rule denies it everything")
 
     def _noted(self, met: Met) -> Met:
         if met.is_up:

@@ -47,7 +47,11 @@ PAUSE_S = 0.05
 
 
 class Elsewhere(Exception):
-    """The leader is another server; the text is its address."""
+    """The leader is another server."""
+
+    def __init__(self, address: str, cluster_id: bytes) -> None:
+        super().__init__(address)
+        self.leader = address, cluster_id
 
 
 @attrs.define(eq=False)
@@ -56,6 +60,7 @@ class _Answers:
 
     leader_address: str = ""
     """Of the leader, if it is another server."""
+    cluster_id: bytes = b""
     result: Any = None
     error: FolkmootError | None = None
     came: anyio.Event = attrs.field(factory=anyio.Event)
@@ -69,7 +74,7 @@ class _Answers:
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         for frame_type, _, body in frames:
             if frame_type == FrameType.WELCOME:
-                _, _, node_id, leader_id, address, _ = decode(frame_type, body)
+                _, self.cluster_id, node_id, leader_id, address, _ = decode(frame_type, body)
                 self.leader_address = address if leader_id != node_id else ""
             elif frame_type == FrameType.ADMIN_RESULT:
                 _, code, result = decode(frame_type, body)
@@ -108,17 +113,18 @@ async def join(
         transport.identity or "",
     )
     log.info("asking the cluster at %s to take this server in", wanted.addresses)
-    waiting, address, rounds = Absence(f"the cluster at {wanted.addresses}"), "", 0
+    waiting, rounds = Absence(f"the cluster at {wanted.addresses}"), 0
+    address, cluster_id = given[0], b""
     while True:
-        address = address or given[rounds % len(given)]
         try:
-            answers = await ask_server(transport, address, question)
-        except Elsewhere as error:
-            address = str(error)
-        except Unavailable as error:
+            answers = await ask_server(transport, address, question, cluster_id)
+        except Elsewhere as error:  # from here, that address may lead to another cluster
+            address, cluster_id = error.leader
+        except (Unavailable, OtherCluster) as error:
             text = f"{address}: {error}; the first server of a new cluster starts without --join"
             waiting.goes_on(text, anyio.current_time())
-            address, rounds = "", rounds + 1
+            rounds += 1
+            address, cluster_id = given[rounds % len(given)], b""
         except BadCommand as error:
             raise NotAMember(f"the cluster does not take this server in: {error}") from error
         else:
@@ -173,7 +179,7 @@ async def ask_server(
     except TimeoutError:
         raise ConnectionLost(f"no answer within {ANSWER_S:g} s") from None
     if isinstance(answers.error, NotLeader) and answers.leader_address:
-        raise Elsewhere(answers.leader_address)
+        raise Elsewhere(answers.leader_address, answers.cluster_id)
     if answers.error is not None:
         raise answers.error
     return answers

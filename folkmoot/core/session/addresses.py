@@ -104,6 +104,8 @@ class Addresses:
     - `cluster_id` is that of the first server that served this client. One that only says WELCOME
       may be a stranger, at an address that was written wrong. It changes once: where the cluster
       lost its majority, and goes on as another one.
+    - Until then the client keeps to the cluster that it has met at a given address: the address of
+      a dead member, which that one tells, may be another cluster's by now.
     """
 
     def __init__(self, addresses: Sequence[str], config: ClientConfig, rng: Random) -> None:
@@ -117,6 +119,10 @@ class Addresses:
         """A given address at which another cluster answered when this client began: so the list
         mixes two, and other clients may use the other one.
         """
+        self._met = b""
+        """The cluster that has answered at a given address, before any has served."""
+        self._met_at = ""
+        """Where it did so last; empty once nobody listens there."""
         self._ours: set[str] = set()
         """Given addresses at which a server of this cluster has answered."""
         self._tried: set[str] = set()
@@ -250,6 +256,8 @@ class Addresses:
                 f"{peer.address} belongs to cluster {cluster_id.hex()}, this client to "
                 f"{self.cluster_id.hex()}: the list of addresses mixes clusters"
             )
+        if cluster_id and not self.cluster_id:
+            self._meet(peer.address, cluster_id, limits.get("succeeds", ()))
         self._elsewhere.discard(peer.address)
         self._ours.add(peer.address)
         peer.node_id, peer.cluster_id, peer.limits = node_id, cluster_id, limits
@@ -258,6 +266,19 @@ class Addresses:
         self._is_told = self._is_told or "members" in limits
         self.told_members(peer, limits.get("members", []))
         self.told_leader(peer, now, leader_id, leader_address)
+
+    def _meet(self, address: str, cluster_id: bytes, succeeds: Sequence[bytes]) -> None:
+        """Note a cluster, before any has served. Raises OtherCluster if it is not the one meant."""
+        is_given = address in self.known
+        if cluster_id != self._met and self._met not in succeeds:
+            if not is_given or self._met_at not in ("", address):
+                raise OtherCluster(
+                    f"{address} belongs to cluster {cluster_id.hex()}, and "
+                    f"{self._met_at or 'the server that told of it'} does not: correct the address"
+                )
+            self._ours.clear()  # made anew, or another one: the rest is to be checked
+        self._met = cluster_id
+        self._met_at = address if is_given else self._met_at
 
     def ready(self, peer: Peer, now: float) -> None:
         """A connection carries the session: a leader there is avoided no more."""
@@ -273,6 +294,8 @@ class Addresses:
     def failed(self, peer: Peer, reason: str, now: float, leisure: float = 0.0) -> None:
         """An attempt failed, or a connection was lost; `leisure`: see `unsettled`."""
         self.note(peer, reason)
+        if peer.address == self._met_at and not peer.is_connected:
+            self._met_at = ""
         if peer.is_check:
             return
         if peer.is_connected and not peer.node_id:

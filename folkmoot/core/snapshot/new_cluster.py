@@ -41,8 +41,8 @@ from folkmoot.transport.codec import pack
 
 BUMP = 1_000_000_000
 """More entries than a cluster takes in a week of 1,600 a second."""
-RECOVERY_BUMP = BUMP // 2
-"""For `folkmoot recover`: an older backup may still be restored after it, with the usual bump."""
+RECOVERY_BUMP = 300_000_000
+"""For `folkmoot recover`: after three of these, BUMP still suffices for an older backup."""
 BUMP_MAX = 1 << 48
 
 

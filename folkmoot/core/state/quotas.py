@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 _PER_WORK = 2
 """So many resources are added up in the time of one event."""
+_WAIT = "wait_for"
+"""A counter's. It counts as a watch, as it takes room and needs no more than the right to read."""
 _STORING = frozenset({"write", "publish", "lock"})
 """Without one of these, who happened to use a resource first does not pay for what is in it."""
 
@@ -102,7 +104,7 @@ class Quotas:
         identity, directory = context.identity, self._directory
         quota = self._sessions.policy.quota_of(identity)
         reference, name, args = operation[:3]
-        if name in ("subscribe", "wait_for") and "watches" in quota:
+        if name in ("subscribe", _WAIT) and "watches" in quota:
             counts = self._watches(identity)
             context.count_work(len(counts) // _PER_WORK)
             self.check(identity, "watches", sum(counts) + beside)
@@ -157,8 +159,14 @@ class Quotas:
         for session in self._sessions.charged_to(identity):
             for resource in session.opened.values():
                 with suppress(Exception):  # a user's machine must not stop the server here
-                    counts.append(int(resource.machine.watches_of(session.id)))
+                    counts.append(_watches_of(resource, session.id))
         return counts
+
+
+def _watches_of(resource: Resource, session_id: int) -> int:
+    machine = resource.machine
+    waits = machine.owned_by(session_id).get("waits", 0) if _WAIT in machine.actions else 0
+    return int(machine.watches_of(session_id) + waits)
 
 
 def _stored_bytes(resource: Resource) -> int:

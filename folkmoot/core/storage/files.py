@@ -135,7 +135,7 @@ class DirectoryFiles:
         if sys.platform == "win32":
             raise StorageError(f"{root}: a data directory needs Linux or macOS")
         self.keyring = keyring
-        self._root = Path(root)
+        self._root = Path(root).absolute()  # the program may change its working directory
         self._process = 0
         """Which has locked it."""
         self._is_fork = False

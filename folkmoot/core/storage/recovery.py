@@ -31,6 +31,7 @@ So what no mark vouches for is WRITTEN AGAIN, the same bytes at the same place, 
 
 from __future__ import annotations
 
+import re
 import struct
 import time
 
@@ -45,6 +46,7 @@ from folkmoot.core.storage import snapshot_file as snapshot_file
 from folkmoot.core.storage.cipher import FORGED
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
+from folkmoot.core.storage.incoming_snapshot import SUBDIR as INCOMING
 from folkmoot.core.storage.incoming_snapshot import take_back
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Segment, corrupt
@@ -139,8 +141,12 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
     files.sync(new.name)
 
 
+_OWN_NAME = re.compile(r"\d{10}\.(seg|items|state)|\d+-\d{10}-[0-9a-f]{8}\.\w+|TABLE(\.new)?")
+
+
 def _create(files: Files, config: StorageConfig, identity: Identity | None) -> None:
     """Make a new directory; MANIFEST last, because it is what says that there is one."""
+    _check_nothing_is_foreign(files)
     _check_nothing_was_promised(files)
     if identity is None:
         where = files.describe("")
@@ -160,6 +166,17 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     made = Manifest(*owner, identity.bootstrap, (entry,))
     made = attrs.evolve(made, cluster_id=identity.cluster_id, is_founded=identity.is_founded)
     manifest.replace_manifest(files, made)
+
+
+def _check_nothing_is_foreign(files: Files) -> None:
+    """Refuse a directory with somebody's files where the store removes what it does not know."""
+    for subdir in (SUBDIR, snapshot_file.SUBDIR, INCOMING):
+        for name in files.list(subdir):
+            if not _OWN_NAME.fullmatch(name):
+                raise StorageError(
+                    f"{files.describe(f'{subdir}/{name}')} is not Folkmoot's, which needs "
+                    f"{subdir}/ for itself: give it a directory of its own"
+                )
 
 
 def _check_nothing_was_promised(files: Files) -> None:

@@ -121,6 +121,7 @@ def test_a_raised_rate_holds_at_once() -> None:
     world.members.do([0, "set_quota", [ANN, {"rate": 1}]])
     ann, read = Caller(world, ANN), [MINE, "size", []]
     assert ann.read(*[read] * 10) == []
+    world.members.do([0, "set_rules", [ANN, "more", ["read"], True]])
     assert ann.read(read) == ["limit_exceeded"]
     world.members.do([0, "set_quota", [ANN, {"rate": 1000}]])
     assert ann.read(read) == []
@@ -134,6 +135,18 @@ def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member() -> None:
     world.members.do([0, "set_rules", ["node/3", "", list(ACTIONS), False]])
     with pytest.raises(RemoteProtocolError, match="a rule denies it everything"):
         greeting.check_certificate(NodeId(99), "node/3")
+
+
+def test_but_a_member_with_old_rules_does_not_refuse_who_may_be_its_leader() -> None:
+    world = cluster(3)
+    world.members.do([0, "set_rules", ["node/*", "", list(ACTIONS), False]])
+    world.members.settle()
+    greeting = world.members[1].replica.greeting
+    greeting.check_certificate(NodeId(2), "node/2")  # as behind a restore, none is known yet
+    for number in 2, 3:
+        world.members[number].kill()
+    world.members.run(5.0)
+    greeting.check_certificate(NodeId(4), "node/4")
 
 
 @pytest.mark.parametrize("identity", [ANN, "node/7", "client/root"])

@@ -340,6 +340,38 @@ def test_a_client_ends_only_while_another_cluster_is_at_every_address() -> None:
     assert addresses.why_to_end() is None
 
 
+def test_a_client_that_was_never_served_does_not_settle_at_a_dead_members_address() -> None:
+    """Reproduces two holders of a lock, in two clusters, by one URL."""
+    addresses = addresses_of("a")
+    welcome(addresses, addresses.next(), members=["b", "c"])
+    addresses.failed(Peer(7, "a"), "down", 1.0)
+    with pytest.raises(OtherCluster, match="c belongs to cluster 6f74686572, and the server that"):
+        welcome(addresses, Peer(8, "c"), OTHER)
+    addresses.ready(welcome(addresses, Peer(9, "b")), 2.0)
+    assert addresses.cluster_id == OURS
+
+
+def test_nor_at_a_given_one_while_the_cluster_that_it_has_met_answers() -> None:
+    addresses = addresses_of("ab")
+    first = welcome(addresses, Peer(1, "a"), members=["c"])
+    welcome(addresses, Peer(2, "c"))
+    addresses.failed(first, "no leader", 1.0)
+    addresses.failed(Peer(3, "c"), "down", 1.0)
+    with pytest.raises(OtherCluster, match=r"b belongs to cluster .*, and a does not"):
+        welcome(addresses, Peer(4, "b"), OTHER)
+    addresses.failed(Peer(5, "a"), "down", 2.0)
+    addresses.ready(welcome(addresses, Peer(6, "b"), OTHER, members=[]), 3.0)
+    assert addresses.unchecked == ["a"]
+
+
+@pytest.mark.parametrize(("at", "told"), [("a", {}), ("z", {"succeeds": [OURS]})])
+def test_but_it_goes_on_in_a_cluster_that_was_made_anew(at: str, told: dict[str, Any]) -> None:
+    addresses = addresses_of("a")
+    welcome(addresses, addresses.next())
+    addresses.ready(welcome(addresses, Peer(2, at), OTHER, **told), 1.0)
+    assert addresses.cluster_id == OTHER
+
+
 def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
     addresses = addresses_of("ab")
     served(addresses)

@@ -308,6 +308,7 @@ def test_a_session_that_ended_early_counts_while_it_keeps_its_room() -> None:
     world.root.do(0, "end_session", first.id)
     world.agree()
     second = world.as_()
+    assert world.mux.directory.quotas.usage_of(ANN)["sessions"] == 2
     assert code(second.do(it, "subscribe", "key", "a")) == OVER
     (opened,) = world.batch(encode_open(b"more", 1000, "", identity=ANN)).opened
     assert code(opened.refused) == OVER
