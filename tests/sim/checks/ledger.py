@@ -112,8 +112,12 @@ class Ledger(Checker):
             disk.book.restart(start, entry)  # it crashed when that had just been done
             disk.durable_index = start
         book, index = Book(batches, start, entry), disk.durable_index
-        if self.cuts.pop(member.name, None) == book.last_index:
-            index = min(index, book.last_index)  # it crashed when that had just been done
+        cut, last = self.cuts.pop(member.name, None), book.last_index
+        if cut is not None and cut <= last:
+            # It may have crashed in the write that cuts the log and goes on with other entries.
+            wanted = self.logs[member.name]
+            if wanted.entries.get(last) == book.entries[last]:
+                disk.book, index = wanted, min(index, cut)
         if book.entries.get(index) != disk.book.entries[index]:
             self.fail(f"server {member.name} lost what was durable up to {index}")
         for end, found in book.entries.items():
