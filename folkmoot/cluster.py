@@ -224,6 +224,9 @@ class Cluster:
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)
                 await stack.enter_async_context(node)
+                # They were in a process that has died. Timeouts begin anew with each start, so a
+                # program that runs briefly would never see them expire.
+                node.server.replica.router.are_clients_gone = True
                 self._client.use([node.client_address], node.transport)
             await stack.enter_async_context(self._client)
             started()

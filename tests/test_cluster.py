@@ -467,12 +467,13 @@ async def test_who_names_no_configuration_is_not_warned_of_the_one_that_there_is
 
 @pytest.mark.anyio
 @pytest.mark.parametrize("name", ["log/app.log", "prefix/notes.txt", "incoming/order.csv"])
-async def test_a_directory_with_somebodys_files_is_refused(tmp_path: Path, name: str) -> None:
+async def test_somebodys_files_in_the_directory_stay(tmp_path: Path, name: str) -> None:
     """Reproduces files that were deleted as the remains of a crash."""
     (tmp_path / name).parent.mkdir()
     (tmp_path / name).write_text("mine")
-    with pytest.raises(folkmoot.StorageError, match=f"{name} is not Folkmoot's"):
-        await folkmoot.open(tmp_path).start()
+    for run in 1, 2:
+        async with folkmoot.open(tmp_path) as cluster:
+            assert await cluster.counter("runs").add() == run
     assert (tmp_path / name).read_text() == "mine"
 
 

@@ -65,3 +65,8 @@ def test_when_clocks_are_changed_the_next_is_ahead_and_the_last_behind(
     cron = Cron(expression, "Europe/Berlin")
     for moment in range(int(day.timestamp()), int(day.timestamp()) + 3 * 3600, 300):
         assert cron.last(moment) <= moment < cron.after(moment)
+
+
+def test_the_last_is_found_in_the_repeated_hour() -> None:
+    second_0210 = datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp()
+    assert Cron("30 2 * * *", "Europe/Berlin").last(second_0210) == second_0210 - 40 * 60

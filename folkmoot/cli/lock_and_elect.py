@@ -271,6 +271,18 @@ class Times(NamedTuple):
     stop_timeout_s: float
 
 
+def grace_within(options: Options, times: Times, granted_s: float) -> float:
+    """Return the grace that fits into the session's timeout, which servers may have shortened."""
+    if granted_s >= round(times.session_timeout_s, 3):
+        return times.grace_s
+    grace_s = times.grace_s * granted_s / times.session_timeout_s
+    options.notice(
+        f"the servers allow sessions of {granted_s:g} s (limits.session_timeout_max_s), so the "
+        f"grace is {grace_s:g} s"
+    )
+    return grace_s
+
+
 def run_under(
     options: Options,
     command: tuple[str, ...],
@@ -293,11 +305,12 @@ def run_under(
 
     async def main(signals: Signals) -> int:
         async def run(variables: dict[str, str]) -> int:
+            grace_s = grace_within(options, times, cluster.client.core.signs.timeout_s)
             return await child.run_guarded(
                 command,
                 {**variables, URL_VARIABLE: options.url},
                 signals,
-                grace_s=times.grace_s,
+                grace_s=grace_s,
                 stop_timeout_s=times.stop_timeout_s,
                 in_front=in_front,
             )

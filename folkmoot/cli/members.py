@@ -11,7 +11,7 @@ from typing import Any
 
 import anyio
 
-from folkmoot.cli.server_questions import conversation
+from folkmoot.cli.server_questions import ANYONE, Expected, conversation
 from folkmoot.core.errors import (
     ConfigError,
     ConnectionLost,
@@ -23,16 +23,16 @@ from folkmoot.views.members import ClusterView, MemberView, merge, newness
 
 
 async def ask(
-    address: str, operation: str, *arguments: object, timeout_s: float, cluster_id: str = ""
+    address: str, operation: str, *arguments: object, timeout_s: float, who: Expected = ANYONE
 ) -> Any:
-    """Ask the one server at `address`, if it is of that cluster; return its answer.
+    """Ask the one server at `address`, if it is `who` is expected; return its answer.
 
     Raises ConnectionLost naming the address, RemoteProtocolError for what is no folkmoot server,
     and what the server itself answered with.
     """
     try:
         with anyio.fail_after(timeout_s):
-            async with conversation(address, timeout_s=timeout_s, cluster_id=cluster_id) as talk:
+            async with conversation(address, timeout_s=timeout_s, who=who) as talk:
                 return await talk.ask(operation, *arguments)
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
@@ -41,9 +41,9 @@ async def ask(
 async def ask_member(
     member: MemberView, operation: str, *arguments: object, timeout_s: float
 ) -> Any:
-    """Ask a member that `look` has found, and no server of another cluster in its place."""
-    address, cluster_id = member.address_from_here, member.cluster_id
-    return await ask(address, operation, *arguments, timeout_s=timeout_s, cluster_id=cluster_id)
+    """Ask a member that `look` has found, and no other server in its place."""
+    address, who = member.address_from_here, Expected(member.cluster_id, member.node_id)
+    return await ask(address, operation, *arguments, timeout_s=timeout_s, who=who)
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
@@ -60,12 +60,14 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
         raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
     _check_one_cluster(answers)
     newest = max(known, key=_authority)
-    ours = {address: one for address, one in answers.items() if not _is_foreign(one, newest)}
     while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:
         answers |= await _ask_all(sorted(others), timeout_s)
-        ours = {address: one for address, one in answers.items() if not _is_foreign(one, newest)}
-        newest = max((one for one in ours.values() if isinstance(one, Mapping)), key=_authority)
-    return merge(newest["members"], list(ours.items()))
+        known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
+        if newest["cluster_id"]:  # else its cluster has not begun, as far as it knows
+            known = [status for status in known if not _is_foreign(status, newest)]
+        newest = max(known, key=_authority)
+    ours = [(address, one) for address, one in answers.items() if not _is_foreign(one, newest)]
+    return merge(newest["members"], ours)
 
 
 def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, Any]) -> bool:
@@ -73,10 +75,12 @@ def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, An
     return isinstance(answer, Mapping) and answer["cluster_id"] != ours["cluster_id"]
 
 
-def _authority(status: Mapping[str, Any]) -> tuple[int, bool, int]:
-    """Rank a term's leader above its followers: the rest of the view is the leader's, too."""
+def _authority(status: Mapping[str, Any]) -> tuple[bool, int, bool, int]:
+    """Rank a term's leader above its followers: the rest of the view is the leader's, too. Last
+    comes a server whose cluster has not begun.
+    """
     term, commit_index = newness(status)
-    return term, status["role"] == "leader", commit_index
+    return bool(status["cluster_id"]), term, status["role"] == "leader", commit_index
 
 
 def _check_one_cluster(answers: Mapping[str, Mapping[str, Any] | FolkmootError]) -> None:

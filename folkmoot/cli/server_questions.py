@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import anyio
 import click
@@ -28,6 +28,18 @@ _FRAME_BYTES_MAX = 16 << 20
 _NAME = "folkmoot command line"
 
 
+class Expected(NamedTuple):
+    """Who is to be at an address, which may lead elsewhere: to another cluster, or a balancer."""
+
+    cluster_id: str = ""
+    """In hex; empty: any."""
+    node_id: int = 0
+    """0: any."""
+
+
+ANYONE = Expected()
+
+
 class Conversation:
     """Questions and their answers, in the order of the questions.
 
@@ -41,6 +53,7 @@ class Conversation:
         self._timeout_s = timeout_s
         self._reader = FrameReader(_FRAME_BYTES_MAX)
         self._answers: deque[tuple[int, bytes]] = deque()
+        self._passed_over = {FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS}
 
     async def ask(self, operation: str, *arguments: object) -> Any:
         """Ask one question; return its answer. None may be waiting."""
@@ -68,9 +81,17 @@ class Conversation:
         _, index, _, _ = await self._next(FrameType.READ_RESULTS, self._timeout_s)
         return int(index)
 
-    async def greet(self, cluster_id: str) -> None:
-        """Say who we are; nothing is answered that need be waited for."""
-        await self._send(hello_frame(bytes.fromhex(cluster_id), _NAME, _tls().token))
+    async def greet(self, who: Expected) -> None:
+        """Say who we are. Where a certain member is expected, wait until it has said who it is."""
+        await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, _tls().token))
+        if who.node_id:
+            self._passed_over.remove(FrameType.WELCOME)
+            _, _, node_id, *_ = await self._next(FrameType.WELCOME, self._timeout_s)
+            if node_id != who.node_id:
+                raise ConnectionLost(
+                    f"{self.address} has led to member {node_id}, not {who.node_id}: name that "
+                    "member's own address in --url"
+                )
 
     async def _send(self, data: bytes) -> None:
         try:
@@ -104,7 +125,7 @@ class Conversation:
             if frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 raise from_wire(code, f"{self.address}: {message}")
-            if frame_type not in (FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS):
+            if frame_type not in self._passed_over:
                 self._answers.append((frame_type, body))
 
     def _silent(self, timeout_s: float) -> ConnectionLost:
@@ -126,9 +147,11 @@ def _read_once(config: TlsConfig) -> Credentials | None:
 
 @asynccontextmanager
 async def conversation(
-    address: str, *, timeout_s: float, cluster_id: str = ""
+    address: str, *, timeout_s: float, who: Expected = ANYONE
 ) -> AsyncIterator[Conversation]:
-    """Connect to the one server at `address`. One of another cluster than `cluster_id` refuses."""
+    """Connect to the one server at `address`. Raises OtherCluster or ConnectionLost for another
+    one than is expected.
+    """
     host, port = parse_address(address)
     credentials = _read_once(_tls())
     try:
@@ -143,5 +166,5 @@ async def conversation(
         raise ConnectionLost(f"{address}: {cause_of(error)}") from None
     async with stream:
         talk = Conversation(address, stream, timeout_s)
-        await talk.greet(cluster_id)
+        await talk.greet(who)
         yield talk

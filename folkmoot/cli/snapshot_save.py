@@ -26,7 +26,7 @@ import attrs
 from folkmoot.cli.members import look
 from folkmoot.cli.offline import replayed, stopped_member
 from folkmoot.cli.progress_bar import progress
-from folkmoot.cli.server_questions import Conversation, conversation
+from folkmoot.cli.server_questions import Conversation, Expected, conversation
 from folkmoot.core.errors import (
     ConnectionLost,
     NoLeader,
@@ -191,9 +191,8 @@ async def save_online(
     """Save from the leader."""
     with target(path, force=force, encrypt_for=encrypt_for) as file:
         view, leader = await _leader(options)
-        async with conversation(
-            leader.address_from_here, timeout_s=options.timeout, cluster_id=leader.cluster_id
-        ) as talk:
+        address, who = leader.address_from_here, Expected(leader.cluster_id, leader.node_id)
+        async with conversation(address, timeout_s=options.timeout, who=who) as talk:
             writer = _begin(file, talk, await _prepared(options, talk))
             with progress(options, "saving", writer.table.size_bytes) as bar:
                 async for number, data in _chunks(talk, writer):

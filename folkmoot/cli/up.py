@@ -117,6 +117,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
     from folkmoot.url import addresses_of
 
     tls, has_left = options.load().client.tls.directory, False
+    named = "".join(f" --machine {one}" for one in machines)
     with newcomer(addresses_of(options.url), machines, tls, lambda: has_left) as server:
         server.start()
         address = server.member.client_address
@@ -140,7 +141,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
                 if not has_left and (server.config_path.parent / "data" / "MANIFEST").exists():
                     options.notice(
                         "it could not leave, and the cluster may need its vote: start it again by "
-                        f"`folkmoot server --config {server.config_path}`, then remove the member"
+                        f"`folkmoot server --config {server.config_path}{named}`, then remove it"
                     )
     return ExitCode.UNAVAILABLE
 

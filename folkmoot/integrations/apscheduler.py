@@ -153,7 +153,8 @@ class _Runs:
         term, before = self._reign
         claimed = [(job, self._times(job, now, before)) for job in jobs]
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
-            ttl = max(min(job.misfire_grace_time or KEPT_S, KEPT_S) for job in jobs) + CLOCKS_S
+            late_s = max((job.misfire_grace_time or KEPT_S) + _spread_s(job) for job in jobs)
+            ttl = min(late_s, KEPT_S) + CLOCKS_S
             self._last.set_many(last, ttl=ttl, fence=term)
         return claimed
 
@@ -161,11 +162,7 @@ class _Runs:
         """Return the times for which a job is due, and no leader before has run it."""
         times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
         if job.id not in self.modified:  # else its time may be meant as it is: "run now"
-            # Each process counts an interval from its own start, and draws a jitter of its own.
-            interval_s, jitter_s = (
-                getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
-            )
-            done += max(interval_s / 2, jitter_s)
+            done += _spread_s(job)
         return [one for one in (times[-1:] if job.coalesce else times) if one.timestamp() > done]
 
 
@@ -183,6 +180,16 @@ class _Executor:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._executor, name)
+
+
+def _spread_s(job: Any) -> float:
+    """Return how much later another process may take the same run to be due: each counts an
+    interval from its own start, and draws a jitter of its own.
+    """
+    interval_s, jitter_s = (
+        getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
+    )
+    return max(interval_s / 2, jitter_s)
 
 
 def _is_exiting() -> bool:

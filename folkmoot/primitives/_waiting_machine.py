@@ -207,7 +207,7 @@ class WaitingMachine(WatchedMachine):
         return True
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count the requests of a session that wait."""
+        """Count the requests of a session that wait. A counter's count for quotas, too."""
         return {"waits": self._waits.count(session)}
 
     def session_ended(self, context: Context, session: int) -> None:

@@ -323,7 +323,7 @@ class Queue(Proxy, Generic[V]):
         try:
             task = await self.obtain(timeout=timeout)
         except TaskTimeout as error:
-            if timeout == 0:
+            if timeout is not None and seconds(timeout) == 0:
                 raise WouldBlock(f"{self!r} has nothing that can be delivered now") from error
             raise
         return await self._got(task)

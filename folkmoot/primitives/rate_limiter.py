@@ -14,7 +14,13 @@ import anyio
 from anyio import get_cancelled_exc_class
 
 from folkmoot.core.client.resource import Call
-from folkmoot.core.errors import OperationTimeout, OutcomeUnknown, Unavailable, WouldBlock
+from folkmoot.core.errors import (
+    OperationTimeout,
+    OutcomeUnknown,
+    Unavailable,
+    UsageError,
+    WouldBlock,
+)
 from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions
@@ -76,9 +82,11 @@ class RateLimiter(Proxy):
     @staticmethod
     def configuration(rate: int, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
         """Return what a limiter is made with that lets so many pass per time."""
+        if seconds(per, "per") < 0.001:
+            raise UsageError(f"per={per!r}: a millisecond or more is needed")
         config = {
             "rate": integer(rate, "rate", 1),
-            "per_ms": max(1, round(seconds(per, "per") * 1000)),
+            "per_ms": round(seconds(per, "per") * 1000),
             "burst": rate if burst is None else integer(burst, "burst", 1),
         }
         RateLimiterMachine(config)

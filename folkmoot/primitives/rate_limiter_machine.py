@@ -55,7 +55,9 @@ class RateLimiterMachine(Machine):
         self._burst: int = config.get("burst", self._rate)
         self._next = 0
         self._returned: dict[int, int] = {}
-        """Places that were given back while others stood behind them, and how many permits each."""
+        """Stretches of time that were given back while others stood behind them: end -> begin.
+        Those that touch are joined.
+        """
         if self._burst * self._per // self._rate > LONGEST:
             raise ConfigError(f"{config}: the burst is refilled in years: take another rate")
 
@@ -82,14 +84,20 @@ class RateLimiterMachine(Machine):
         """Give back permits that were not used. They are free once nobody stands behind them: so
         others keep their places, and no more may pass than the rate says.
         """
-        if not context.time * SCALE < place <= self._next or len(self._returned) >= RETURNED_MAX:
+        now = context.time * SCALE
+        if not now < place <= self._next:
             return
         context.accept()
-        self._returned[place] = count
-        after = self._next
-        while (returned := self._returned.pop(after, 0)) != 0:
-            after -= returned * self._per // self._rate
-        self._set(context, after)
+        context.worked(len(self._returned) // 16)
+        returned = {end: begin for end, begin in self._returned.items() if end > now}
+        begin = place - count * self._per // self._rate
+        begin = returned.pop(begin, begin)
+        end = min((end for end, its_begin in returned.items() if its_begin == place), default=place)
+        returned.pop(end, None)
+        if end < self._next and len(returned) < RETURNED_MAX:
+            returned[end] = begin
+        self._returned = returned
+        self._set(context, self._next if end < self._next else begin)
 
     @query
     def describe(self, context: QueryContext) -> RateLimiterState:

@@ -55,6 +55,14 @@ class Occurrences(Protocol):
         ...
 
 
+async def _wait_until_due(when: Occurrences, due: float) -> float:
+    """Wait for an occurrence; return the one that is due then: the clock may be set meanwhile."""
+    while (now := when.now()) < due:
+        due = min(due, when.after(now))
+        await anyio.sleep(min(due - now, LOOK_S))
+    return max(due, when.last(now))  # of several that could not fire, only the last does
+
+
 class Firing(Grant):
     """One occurrence, for which this task works: `due`, `token`, `check()`."""
 
@@ -129,8 +137,7 @@ class Schedule(Held):
         with suppress(*PASSING):  # it does nothing; a missing right shows now, and not at night
             await self._resource.command(ScheduleMachine.withdraw, 0)
         while True:
-            while (rest := due - when.now()) > 0:  # noqa: ASYNC110 - there is nothing to wait for
-                await anyio.sleep(min(rest, LOOK_S))
+            due = await _wait_until_due(when, due)
             try:
                 firing = await self._fire(due, waits=overlap)
             except (TaskTimeout, TaskLost):

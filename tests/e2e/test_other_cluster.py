@@ -8,13 +8,15 @@ from typing import Any
 
 import anyio
 import anyio.to_thread
+import attrs
 import pytest
 
 import folkmoot
 from folkmoot.cli import app, members
 from folkmoot.cli.processes import plan
+from folkmoot.cli.server_questions import Expected
 from folkmoot.core.config import JoinConfig
-from folkmoot.core.errors import OtherCluster
+from folkmoot.core.errors import ConnectionLost, OtherCluster
 from folkmoot.core.server import joining
 from tests.cli.test_members import answer
 
@@ -54,29 +56,33 @@ async def test_the_backup_is_of_the_cluster_that_was_named(
         assert await cluster.value("whose").get() == "the second's"
 
 
-async def test_a_question_for_a_member_is_refused_by_another_cluster(two: tuple[str, str]) -> None:
+async def test_a_question_for_a_member_is_not_put_to_another_server(two: tuple[str, str]) -> None:
     async with folkmoot.open(f"folkmoot://{two[1]}") as cluster:
         await cluster.wait_ready(20)
     (member,) = (await members.look([two[1]], timeout_s=10)).members
     with pytest.raises(OtherCluster):
-        await members.ask(two[0], "status", timeout_s=10, cluster_id=member.cluster_id)
+        await members.ask(two[0], "status", timeout_s=10, who=Expected(member.cluster_id, 1))
+    with pytest.raises(ConnectionLost, match="has led to member 1, not 2"):  # as a balancer may
+        await members.ask_member(attrs.evolve(member, node_id=2), "drain", True, timeout_s=10)
+    assert not (await members.look([two[1]], timeout_s=10)).members[0].is_drained
 
 
+@pytest.mark.parametrize(("stranger", "given"), [("ff", "c:1"), ("", "c:3"), ("", "c:3 c:1")])
 async def test_a_view_leaves_out_a_stranger_with_a_higher_term(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, stranger: str, given: str
 ) -> None:
     """Reproduces `member remove 3`, which removed member 3 of the stranger's cluster."""
     answers = {
         "c:1": answer(1, "leader", 2),
         "c:2": answer(2, "follower", 2),
-        "c:3": answer(3, "leader", 9) | {"cluster_id": "ff"},
+        "c:3": answer(3, "leader", 9) | {"cluster_id": stranger},
     }
 
     async def ask(address: str, *_: object, **__: object) -> Any:
         return answers[address]
 
     monkeypatch.setattr(members, "ask", ask)
-    view = await members.look(["c:1"], timeout_s=1)
+    view = await members.look(given.split(), timeout_s=1)
     assert [one.role for one in view.members] == ["leader", "follower", "down"]
     assert view.members[2].trouble == "another server answers at its address"
 

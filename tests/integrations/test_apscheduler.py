@@ -108,6 +108,22 @@ def test_the_next_leader_runs_what_was_missed_and_nothing_again(trigger: str) ->
         assert ran.empty()
 
 
+def test_a_run_is_remembered_for_as_long_as_another_process_may_count_it_as_due() -> None:
+    ran, scheduler = threading.Event(), BackgroundScheduler(timezone=UTC)
+    now = datetime.now(UTC)  # noqa: TID251 - APScheduler goes by it
+    scheduler.add_job(ran.set, "interval", hours=24, next_run_time=now, misfire_grace_time=600)
+    with folkmoot.sync.open("memory://") as cluster:
+        only_one(scheduler, cluster, "daily")
+        try:
+            assert ran.wait(10)
+        finally:
+            scheduler.shutdown()
+        (key,) = cluster.map("daily/runs").keys()
+        entry = cluster.map("daily/runs").entry(key)
+    assert entry is not None
+    assert (entry.ttl or 0) > 12 * 3600
+
+
 @pytest.mark.parametrize("fails", ["set_many", "items"])
 def test_a_job_that_could_not_be_claimed_stays_due(
     monkeypatch: pytest.MonkeyPatch, fails: str

@@ -22,7 +22,7 @@ from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.storage_full import sift_late
 from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.sessions import encode_keep_alive
+from folkmoot.core.state.sessions import encode_close, encode_keep_alive
 from folkmoot.core.types import NodeId
 
 BATCH_ENTRIES_MAX = 2048
@@ -107,6 +107,10 @@ class Router:
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._expiry = SessionExpiry(raft)
+        self.are_clients_gone = False
+        """Set by who knows that no client of a session in the log is alive: they are closed before
+        anything else is proposed, but for those that wait for an heir.
+        """
 
     @property
     def is_due(self) -> bool:
@@ -209,6 +213,9 @@ class Router:
         allow.
         """
         groups: list[Group] = []
+        if self.are_clients_gone:
+            self.are_clients_gone = False
+            groups += [encode_close(one.id) for one in self.multiplexer.sessions if not one.heir]
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
         if self._forwarded:
             fresh = self._take_all_forwarded() + fresh

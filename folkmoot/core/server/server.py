@@ -194,7 +194,8 @@ class Server:
         if config.join.addresses and is_unused(self._files):
             await check_free(self.transport, config)
             return await join(self.transport, config, identity.directory_id, levels, calls)
-        if found is None and (config.join.replaces or not config.join.votes):
+        is_new = found is None or found.is_blank
+        if is_new and (config.join.replaces or not config.join.votes):
             raise ConfigError(
                 "--replaces and --reader (join.replaces, join.votes) need --join: without it this "
                 "server would begin a cluster of its own"

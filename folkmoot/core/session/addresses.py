@@ -104,8 +104,9 @@ class Addresses:
     - `cluster_id` is that of the first server that served this client. One that only says WELCOME
       may be a stranger, at an address that was written wrong. It changes once: where the cluster
       lost its majority, and goes on as another one.
-    - Until then the client keeps to the cluster that it has met at a given address: the address of
-      a dead member, which that one tells, may be another cluster's by now.
+    - Until then the client keeps to the first cluster that it has met: the address of a dead
+      member may be another cluster's by now. Only a given address can lead it to another one, and
+      only once the first does not answer where it did.
     """
 
     def __init__(self, addresses: Sequence[str], config: ClientConfig, rng: Random) -> None:
@@ -120,9 +121,9 @@ class Addresses:
         mixes two, and other clients may use the other one.
         """
         self._met = b""
-        """The cluster that has answered at a given address, before any has served."""
+        """The cluster that has welcomed this client, before any has served it."""
         self._met_at = ""
-        """Where it did so last; empty once nobody listens there."""
+        """Where it did so last; empty once an attempt there was not welcomed."""
         self._ours: set[str] = set()
         """Given addresses at which a server of this cluster has answered."""
         self._tried: set[str] = set()
@@ -270,8 +271,9 @@ class Addresses:
     def _meet(self, address: str, cluster_id: bytes, succeeds: Sequence[bytes]) -> None:
         """Note a cluster, before any has served. Raises OtherCluster if it is not the one meant."""
         is_given = address in self.known
-        if cluster_id != self._met and self._met not in succeeds:
-            if not is_given or self._met_at not in ("", address):
+        if self._met not in (b"", cluster_id, *succeeds):
+            is_contradicted = self._met_at not in ("", address)
+            if is_contradicted or not is_given:
                 raise OtherCluster(
                     f"{address} belongs to cluster {cluster_id.hex()}, and "
                     f"{self._met_at or 'the server that told of it'} does not: correct the address"
@@ -294,7 +296,7 @@ class Addresses:
     def failed(self, peer: Peer, reason: str, now: float, leisure: float = 0.0) -> None:
         """An attempt failed, or a connection was lost; `leisure`: see `unsettled`."""
         self.note(peer, reason)
-        if peer.address == self._met_at and not peer.is_connected:
+        if peer.address == self._met_at and not peer.node_id:
             self._met_at = ""
         if peer.is_check:
             return

@@ -165,7 +165,7 @@ class Quotas:
 
 def _watches_of(resource: Resource, session_id: int) -> int:
     machine = resource.machine
-    waits = machine.owned_by(session_id).get("waits", 0) if _WAIT in machine.actions else 0
+    waits = machine.owned_by(session_id)["waits"] if resource.type_name == "counter" else 0
     return int(machine.watches_of(session_id) + waits)
 
 

@@ -20,7 +20,7 @@ from folkmoot.core.log_write import HardState
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.cipher import FORGED
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import Slot
 from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest
@@ -183,7 +183,7 @@ def _choose_slot(seen: Examination, good: list[Slot]) -> None:
 
 def _unlisted(files: Files) -> Iterator[SegmentEntry]:
     """Yield the segments that are there, by their headers, where no MANIFEST says which count."""
-    for name in files.list(SUBDIR):
+    for name in own_names(files, SUBDIR):
         stem = name.removesuffix(".seg")
         if stem.isdecimal() and len(stem) <= 20:  # no 64-bit number is longer
             yield SegmentEntry(int(stem), first_index_of(files, f"{SUBDIR}/{name}"))

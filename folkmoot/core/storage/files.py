@@ -26,6 +26,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -103,6 +104,17 @@ class Files(Protocol):
 
     def close(self) -> None:
         """Give up every handle and the lock."""
+
+
+_OWN_NAME = re.compile(
+    r"\d{10,}\.(seg|items|state)"  # segments of the log, files of the snapshot
+    r"|\d+-\d{10,}-[0-9a-f]{8}\.(part|whole)|TABLE(\.new)?"  # a snapshot that is being received
+)
+
+
+def own_names(files: Files, subdir: str) -> list[str]:
+    """List a subdirectory without what others have put there, which is never read or removed."""
+    return [name for name in files.list(subdir) if _OWN_NAME.fullmatch(name)]
 
 
 def _failed(what: str, error: OSError) -> StorageError:

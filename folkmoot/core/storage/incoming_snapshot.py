@@ -26,7 +26,7 @@ import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageFull
 from folkmoot.core.snapshot_files import ArchiveFile, ArchiveTable, SnapshotFileEntry, archive_id
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.snapshot_file import SUBDIR as PREFIX
 from folkmoot.core.storage.snapshot_file import file_name, read_header, verified_bytes
@@ -210,7 +210,7 @@ class Incoming:
 
     def discard(self) -> None:
         """Remove everything: it was installed, or is not what it should be."""
-        for name in self._files.list(SUBDIR):
+        for name in own_names(self._files, SUBDIR):
             self._files.unlink(f"{SUBDIR}/{name}")
         self.table, self.id, self.have, self.source = None, b"", [], None
 
@@ -226,11 +226,11 @@ class Incoming:
     def _take(self, table: ArchiveTable, encoded: bytes, known: Mapping[str, int]) -> None:
         """Go over to a table, which is durable; `known` files need not be looked at."""
         names = {_name(one) for one in table.files}
-        for name in self._files.list(SUBDIR):
+        for name in own_names(self._files, SUBDIR):
             path = f"{SUBDIR}/{name}"
             if path != _TABLE and path.rpartition(".")[0] not in names:
                 self._files.unlink(path)
-        present = {f"{SUBDIR}/{name}" for name in self._files.list(SUBDIR)}
+        present = {f"{SUBDIR}/{name}" for name in own_names(self._files, SUBDIR)}
         self.have = [self._present_bytes(one, present, known) for one in table.files]
         self.table, self.id, self.source = table, archive_id(encoded), None
 

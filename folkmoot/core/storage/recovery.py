@@ -31,7 +31,6 @@ So what no mark vouches for is WRITTEN AGAIN, the same bytes at the same place, 
 
 from __future__ import annotations
 
-import re
 import struct
 import time
 
@@ -44,9 +43,8 @@ from folkmoot.core.log_write import BEGINNING
 from folkmoot.core.storage import hard_state, manifest, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
 from folkmoot.core.storage.cipher import FORGED
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import HardStateFile
-from folkmoot.core.storage.incoming_snapshot import SUBDIR as INCOMING
 from folkmoot.core.storage.incoming_snapshot import take_back
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Segment, corrupt
@@ -141,12 +139,8 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
     files.sync(new.name)
 
 
-_OWN_NAME = re.compile(r"\d{10}\.(seg|items|state)|\d+-\d{10}-[0-9a-f]{8}\.\w+|TABLE(\.new)?")
-
-
 def _create(files: Files, config: StorageConfig, identity: Identity | None) -> None:
     """Make a new directory; MANIFEST last, because it is what says that there is one."""
-    _check_nothing_is_foreign(files)
     _check_nothing_was_promised(files)
     if identity is None:
         where = files.describe("")
@@ -156,7 +150,7 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     for name in files.list():
         if name in (hard_state.NAME, manifest.NEW_NAME):
             files.unlink(name)
-    for name in files.list(SUBDIR):
+    for name in own_names(files, SUBDIR):
         files.unlink(f"{SUBDIR}/{name}")
     owner = identity.directory_id, identity.node_id
     HardStateFile.create(files, *owner)
@@ -166,17 +160,6 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     made = Manifest(*owner, identity.bootstrap, (entry,))
     made = attrs.evolve(made, cluster_id=identity.cluster_id, is_founded=identity.is_founded)
     manifest.replace_manifest(files, made)
-
-
-def _check_nothing_is_foreign(files: Files) -> None:
-    """Refuse a directory with somebody's files where the store removes what it does not know."""
-    for subdir in (SUBDIR, snapshot_file.SUBDIR, INCOMING):
-        for name in files.list(subdir):
-            if not _OWN_NAME.fullmatch(name):
-                raise StorageError(
-                    f"{files.describe(f'{subdir}/{name}')} is not Folkmoot's, which needs "
-                    f"{subdir}/ for itself: give it a directory of its own"
-                )
 
 
 def _check_nothing_was_promised(files: Files) -> None:
@@ -191,7 +174,7 @@ def _check_nothing_was_promised(files: Files) -> None:
                     f"{where} is missing, but hard_state at offset {start} holds {slot.state}: "
                     "restore the file, or rebuild this member from the others"
                 )
-    for name in files.list(SUBDIR):
+    for name in own_names(files, SUBDIR):
         data = files.read(f"{SUBDIR}/{name}", HEADER_BYTES)
         if data != bytes(len(data)):
             raise StorageCorrupt(
@@ -247,7 +230,7 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     """
     unlisted, missing = leftovers(files, found)
     live = {segment.segment_name(entry.segment_id) for entry in found.segments}
-    present = [f"{SUBDIR}/{name}" for name in files.list(SUBDIR)]
+    present = [f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR)]
     for name in [*sorted(live - set(present)), *missing]:
         raise corrupt(files.describe(name), 0, "the file is missing, and MANIFEST lists it")
     leftover = sorted((name for name in present if name not in live), reverse=True)

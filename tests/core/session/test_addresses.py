@@ -359,9 +359,16 @@ def test_nor_at_a_given_one_while_the_cluster_that_it_has_met_answers() -> None:
     addresses.failed(Peer(3, "c"), "down", 1.0)
     with pytest.raises(OtherCluster, match=r"b belongs to cluster .*, and a does not"):
         welcome(addresses, Peer(4, "b"), OTHER)
-    addresses.failed(Peer(5, "a"), "down", 2.0)
+    addresses.failed(Peer(5, "a", is_connected=True), "a proxy has closed it", 2.0)
     addresses.ready(welcome(addresses, Peer(6, "b"), OTHER, members=[]), 3.0)
     assert addresses.unchecked == ["a"]
+
+
+def test_a_server_whose_cluster_has_not_begun_binds_to_none() -> None:
+    addresses = addresses_of("a")
+    welcome(addresses, addresses.next(), b"", members=["b"])
+    addresses.ready(welcome(addresses, Peer(2, "b")), 1.0)
+    assert addresses.cluster_id == OURS
 
 
 @pytest.mark.parametrize(("at", "told"), [("a", {}), ("z", {"succeeds": [OURS]})])

@@ -1,0 +1,80 @@
+"""Primitives and time: clocks that are set, waits that are given up, programs that run briefly."""
+
+from __future__ import annotations
+
+import shutil
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state.machine import Registry
+from folkmoot.occurrences import Every
+from folkmoot.primitives import BUILTIN_MACHINES, schedule
+from folkmoot.primitives.rate_limiter_machine import RETURNED_MAX
+from tests.core.scratch import Log
+
+DAY_S = 86_400
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("times", "due", "fires"),
+    [
+        pytest.param([5, 10], 10, 10, id="in time"),
+        pytest.param([DAY_S + 5, 5, 10], DAY_S + 10, 10, id="the clock is put back"),
+        pytest.param([5, 47], 10, 40, id="several have passed"),
+    ],
+)
+async def test_which_occurrence_fires(
+    monkeypatch: pytest.MonkeyPatch, times: list[float], due: float, fires: float
+) -> None:
+    monkeypatch.setattr(schedule, "LOOK_S", 0)
+    monkeypatch.setattr(Every, "now", staticmethod(iter(times).__next__))
+    assert await schedule._wait_until_due(Every(10), due) == fires
+
+
+@pytest.mark.parametrize("order", ["oldest first", "newest first", "any"])
+def test_a_rate_limiter_takes_back_more_places_than_it_remembers(order: str) -> None:
+    """Reproduces a limiter that let nobody pass for 18 hours, though nobody waited."""
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    client, it = log.client(), ["it", "rate_limiter", 1, {"rate": 7, "per_ms": 60_000, "burst": 1}]
+    limiter = client.do(it, "acquire", 1, None)[0]
+    places = [client.do(limiter, "acquire", 1, None)[1] for _ in range(RETURNED_MAX + 100)]
+    if order == "any":
+        Random(1).shuffle(places)
+    for place in reversed(places[1:]) if order == "newest first" else places[1:]:
+        client.do(limiter, "refund", 1, place)
+    log.restart()
+    behind = client.do(limiter, "acquire", 1, 0)
+    assert behind == pytest.approx(places[0] / 1000 - log.time, abs=2), "the one that still waits"
+    client.do(limiter, "refund", 1, places[0])
+    assert client.do(limiter, "acquire", 1, 0) <= 60_000 / 7 + 1
+
+
+@pytest.mark.anyio
+async def test_durations_of_nothing() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        with pytest.raises(folkmoot.WouldBlock):
+            await cluster.queue("jobs").get(timeout=timedelta(0))
+        with pytest.raises(folkmoot.UsageError, match="per=0: a millisecond or more"):
+            cluster.rate_limiter("mails", rate=1, per=0)
+
+
+@pytest.mark.anyio
+async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_path: Path) -> None:
+    """Reproduces a script for cron that found the lock held, at each of its short runs."""
+    async with folkmoot.open(tmp_path / "data") as cluster:
+        await cluster.queue("jobs").put("job")
+        async with cluster.lock("nightly"), cluster.queue("jobs").take():
+            shutil.copytree(tmp_path / "data", tmp_path / "killed")
+    async with (
+        folkmoot.open(tmp_path / "killed") as cluster,
+        cluster.lock("nightly").hold(timeout=0),
+    ):
+        with anyio.fail_after(4):  # less than a session's timeout
+            assert await cluster.queue("jobs").get() == "job"
