@@ -72,6 +72,7 @@ from folkmoot.primitives.topic import Topic, TopicRetention
 from folkmoot.primitives.tree import Tree
 from folkmoot.primitives.value import Value
 from folkmoot.transaction import Transaction
+from folkmoot.transport.address import origin_of
 from folkmoot.transport.link import Transport
 from folkmoot.url import SCHEME
 
@@ -224,9 +225,9 @@ class Cluster:
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)
                 await stack.enter_async_context(node)
-                # They were in a process that has died. Timeouts begin anew with each start, so a
-                # program that runs briefly would never see them expire.
-                node.server.replica.router.are_clients_gone = True
+                # Earlier clients within the node's process have died with it. Timeouts begin anew
+                # with each start, so a program that runs briefly would never see theirs expire.
+                node.server.replica.router.dead_origin = origin_of(node.client_address)
                 self._client.use([node.client_address], node.transport)
             await stack.enter_async_context(self._client)
             started()

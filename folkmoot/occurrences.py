@@ -67,7 +67,7 @@ class Cron(_Clock):
 
     def last(self, moment: float) -> float:
         """Return the last occurrence up to a moment."""
-        return self._next(moment + 1, reverse=True)
+        return self._next(moment // 1 + 1, reverse=True)
 
     def _next(self, moment: float, *, reverse: bool) -> float:
         begin = datetime.fromtimestamp(moment, self._zone)

@@ -70,3 +70,7 @@ def test_when_clocks_are_changed_the_next_is_ahead_and_the_last_behind(
 def test_the_last_is_found_in_the_repeated_hour() -> None:
     second_0210 = datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp()
     assert Cron("30 2 * * *", "Europe/Berlin").last(second_0210) == second_0210 - 40 * 60
+
+
+def test_the_last_is_not_ahead_by_a_part_of_a_second() -> None:
+    assert Cron("* * * * * *").last(100.5) == 100

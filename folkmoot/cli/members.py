@@ -39,10 +39,14 @@ async def ask(
 
 
 async def ask_member(
-    member: MemberView, operation: str, *arguments: object, timeout_s: float
+    member: MemberView, operation: str, *arguments: object, timeout_s: float, or_any: bool = False
 ) -> Any:
-    """Ask a member that `look` has found, and no other server in its place."""
-    address, who = member.address_from_here, Expected(member.cluster_id, member.node_id)
+    """Ask a member that `look` has found, and no other server in its place.
+
+    `or_any`: another member of its cluster will do, should a load balancer lead there.
+    """
+    address = member.address_from_here
+    who = Expected(member.cluster_id, 0 if or_any else member.node_id)
     return await ask(address, operation, *arguments, timeout_s=timeout_s, who=who)
 
 
@@ -63,9 +67,7 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
     while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:
         answers |= await _ask_all(sorted(others), timeout_s)
         known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
-        if newest["cluster_id"]:  # else its cluster has not begun, as far as it knows
-            known = [status for status in known if not _is_foreign(status, newest)]
-        newest = max(known, key=_authority)
+        newest = max([one for one in known if not _is_foreign(one, newest)], key=_authority)
     ours = [(address, one) for address, one in answers.items() if not _is_foreign(one, newest)]
     return merge(newest["members"], ours)
 

@@ -48,7 +48,9 @@ def show(options: Options, session_id: int) -> int:
         member = view.leader or next((one for one in view.members if one.status), view.members[0])
         if view.leader is None:
             options.notice(f"no leader answers: this is what member {member.node_id} last knew")
-        rows = await ask_member(member, "owners", session_id - 1, "", 1, timeout_s=options.timeout)
+        rows = await ask_member(
+            member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
+        )
         if not rows or rows[0]["session_id"] != session_id:  # it answers with the next one
             raise _absent(session_id)
         _print(options.out, rows[0])

@@ -140,7 +140,7 @@ async def show_sessions(options: Options) -> int:
     view = await _look(options)
     member = view.leader or next(member for member in view.members if member.status)
     found: list[dict[str, object]] = await ask_member(
-        member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout
+        member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout, or_any=True
     )
     columns = {
         "session_id": "session",

@@ -270,7 +270,10 @@ def test_a_backup_waits_for_a_cluster_that_is_starting(operator: Operator, tmp_p
     assert int(said.split()[-1]) == file.stat().st_size
 
 
-def test_up_add_is_one_more_member_until_it_is_interrupted(operator: Operator) -> None:
+def test_up_add_is_one_more_member_until_it_is_interrupted(
+    operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     operator.begin()
     url = f"folkmoot://{operator.machines.client[1]}"
     command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]
@@ -284,6 +287,7 @@ def test_up_add_is_one_more_member_until_it_is_interrupted(operator: Operator) -
         finally:
             process.kill()
     assert operator.parts() == {1: "voter"}
+    assert not [*tmp_path.glob("folkmoot-*")]
 
 
 def test_up_add_keeps_the_data_of_a_voter_that_cannot_leave(
@@ -305,3 +309,15 @@ def test_up_add_keeps_the_data_of_a_voter_that_cannot_leave(
             process.kill()
     (kept,) = tmp_path.glob("folkmoot-*/data/MANIFEST")
     assert f"folkmoot server --config {kept.parents[1]}" in said
+
+
+def test_a_command_is_killed_sooner_where_servers_shorten_its_session(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run_guarded(*_: object, grace_s: float, **__: object) -> int:
+        return round(grace_s)
+
+    monkeypatch.setattr("folkmoot.cli.child.run_guarded", run_guarded)
+    operator.machines.start(1, "--set", "limits.session_timeout_max_s=30")
+    done = operator.run("lock", "l", "--session-timeout", "100", "--grace", "10", "--", "true")
+    assert (done.code, "so the grace is 3 s" in done.err) == (3, True)

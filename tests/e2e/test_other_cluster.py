@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -64,10 +65,11 @@ async def test_a_question_for_a_member_is_not_put_to_another_server(two: tuple[s
         await members.ask(two[0], "status", timeout_s=10, who=Expected(member.cluster_id, 1))
     with pytest.raises(ConnectionLost, match="has led to member 1, not 2"):  # as a balancer may
         await members.ask_member(attrs.evolve(member, node_id=2), "drain", True, timeout_s=10)
+    await members.ask_member(attrs.evolve(member, node_id=2), "status", timeout_s=10, or_any=True)
     assert not (await members.look([two[1]], timeout_s=10)).members[0].is_drained
 
 
-@pytest.mark.parametrize(("stranger", "given"), [("ff", "c:1"), ("", "c:3"), ("", "c:3 c:1")])
+@pytest.mark.parametrize(("stranger", "given"), [("ff", "c:1"), ("", "c:3 c:1")])
 async def test_a_view_leaves_out_a_stranger_with_a_higher_term(
     monkeypatch: pytest.MonkeyPatch, stranger: str, given: str
 ) -> None:
@@ -85,6 +87,37 @@ async def test_a_view_leaves_out_a_stranger_with_a_higher_term(
     view = await members.look(given.split(), timeout_s=1)
     assert [one.role for one in view.members] == ["leader", "follower", "down"]
     assert view.members[2].trouble == "another server answers at its address"
+
+
+async def test_a_blank_server_leads_commands_into_no_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def ask(address: str, *_: object, **__: object) -> Any:
+        blank = answer(1, "follower", 0) | {"cluster_id": ""}
+        return blank if address == "c:1" else answer(2, "leader", 2)
+
+    monkeypatch.setattr(members, "ask", ask)
+    assert (await members.look(["c:1"], timeout_s=1)).leader is None
+
+
+async def test_a_program_that_opens_a_servers_directory_waits_for_its_clients(
+    tmp_path: Path,
+) -> None:
+    """They are alive, and count on their locks, unlike those of a program that was killed."""
+    (own,) = plan(1, 0)
+    config = folkmoot.NodeConfig(
+        data_dir=str(tmp_path / "data"),
+        peer_address=own.peer_address,
+        client_address=own.client_address,
+    )
+    async with (
+        folkmoot.Node(config),
+        folkmoot.open(f"folkmoot://{own.client_address}") as remote,
+        remote.lock("l"),
+    ):
+        shutil.copytree(tmp_path / "data", tmp_path / "stopped")
+    async with folkmoot.open(tmp_path / "stopped") as cluster:
+        assert (await cluster.lock("l").describe()).holder is not None
 
 
 async def test_a_server_that_joins_follows_a_hint_only_into_the_same_cluster(

@@ -78,3 +78,14 @@ async def test_what_a_killed_program_held_in_its_directory_is_free_at_once(tmp_p
     ):
         with anyio.fail_after(4):  # less than a session's timeout
             assert await cluster.queue("jobs").get() == "job"
+
+
+@pytest.mark.anyio
+async def test_but_not_what_it_has_offered_to_the_next_one(tmp_path: Path) -> None:
+    async with folkmoot.open(tmp_path) as old:
+        await old.lock("nightly").acquire()
+        async with old.hand_over() as offer:
+            pass
+    async with folkmoot.open(tmp_path) as new:
+        assert (await new.lock("nightly").describe()).holder is not None
+        await new.take_over(offer)

@@ -107,9 +107,9 @@ class Router:
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._expiry = SessionExpiry(raft)
-        self.are_clients_gone = False
-        """Set by who knows that no client of a session in the log is alive: they are closed before
-        anything else is proposed, but for those that wait for an heir.
+        self.dead_origin = ""
+        """Set by who knows that all clients of an origin have died. Their sessions are closed
+        before anything else is proposed, but for those that wait for an heir.
         """
 
     @property
@@ -213,9 +213,10 @@ class Router:
         allow.
         """
         groups: list[Group] = []
-        if self.are_clients_gone:
-            self.are_clients_gone = False
-            groups += [encode_close(one.id) for one in self.multiplexer.sessions if not one.heir]
+        if self.dead_origin:
+            dead = [one for one in self.multiplexer.sessions if one.origin == self.dead_origin]
+            groups += [encode_close(one.id) for one in dead if one.heir is None]
+            self.dead_origin = ""
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
         if self._forwarded:
             fresh = self._take_all_forwarded() + fresh

@@ -271,6 +271,11 @@ class Addresses:
     def _meet(self, address: str, cluster_id: bytes, succeeds: Sequence[bytes]) -> None:
         """Note a cluster, before any has served. Raises OtherCluster if it is not the one meant."""
         is_given = address in self.known
+        if not (self._met or is_given):
+            raise OtherCluster(
+                f"{address} was named by a server whose cluster has not begun, and may be of "
+                "another one: give the addresses of all members"
+            )
         if self._met not in (b"", cluster_id, *succeeds):
             is_contradicted = self._met_at not in ("", address)
             if is_contradicted or not is_given:

@@ -364,11 +364,13 @@ def test_nor_at_a_given_one_while_the_cluster_that_it_has_met_answers() -> None:
     assert addresses.unchecked == ["a"]
 
 
-def test_a_server_whose_cluster_has_not_begun_binds_to_none() -> None:
+def test_a_server_whose_cluster_has_not_begun_leads_to_none() -> None:
     addresses = addresses_of("a")
     welcome(addresses, addresses.next(), b"", members=["b"])
-    addresses.ready(welcome(addresses, Peer(2, "b")), 1.0)
-    assert addresses.cluster_id == OURS
+    with pytest.raises(OtherCluster, match="b was named by a server whose cluster has not begun"):
+        welcome(addresses, Peer(2, "b"))
+    welcome(addresses, Peer(3, "a"))
+    welcome(addresses, Peer(4, "b"))
 
 
 @pytest.mark.parametrize(("at", "told"), [("a", {}), ("z", {"succeeds": [OURS]})])
