@@ -83,7 +83,9 @@ def _leave_out(member: StoppedMember, error: Exception, lost: Collection[str]) -
     """Have a resource broken where its machine stops a server; else cut the log off there."""
     cause = error.__cause__ if isinstance(error, EntryFault) else error
     behind: BaseException | None = error
-    while behind is not None:
+    seen: set[int] = set()  # a machine's errors may be each other's causes
+    while behind is not None and id(behind) not in seen:
+        seen.add(id(behind))
         if isinstance(behind, KeyboardInterrupt):
             raise behind from None  # a signal is no fault of the entry that it has interrupted
         behind = behind.__cause__ or behind.__context__

@@ -14,10 +14,12 @@ import folkmoot
 from folkmoot.admin import AdminApp, page_data
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.client.client import Client
+from folkmoot.core.replica.gatekeeper import Gatekeeper
 from folkmoot.core.replica.timings import SLOT_S
 from folkmoot.core.state.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.map_machine import MapMachine
+from folkmoot.views.members import merge as real_merge
 
 pytestmark = pytest.mark.anyio
 
@@ -180,6 +182,28 @@ async def test_nor_the_names_of_what_differs(
             as_administrator.setattr("folkmoot.core.replica.status._differing", lambda *_: told)
             assert "wages" in str(await members.look(talk))
         assert "wages" not in str(await members.look(talk))
+
+
+async def test_nor_anything_else_that_goes_by_rights(
+    node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def merge(members: Any, answers: Any) -> Any:
+        told.append(dict(answers)[""])
+        return real_merge(members, answers)
+
+    def censored(_: object, __: object, status: dict[str, Any]) -> dict[str, Any]:
+        return status | {"differing": 0, "storage": status["storage"] | {"directory": "hidden"}}
+
+    told: list[dict[str, Any]] = []
+    monkeypatch.setattr(page_data, "FRESH_S", 1e9)
+    monkeypatch.setattr(page_data, "merge", merge)
+    members = page_data.Members()
+    with Conversation(node.server, Caller(LOCAL), 30) as talk:
+        await members.look(talk)
+        members._answers[""] = {**told[0], "differing": 1}
+        monkeypatch.setattr(Gatekeeper, "censored", censored)
+        await members.look(talk)
+    assert (told[1]["differing"], told[1]["storage"]["directory"]) == (0, "hidden")
 
 
 def test_the_chart_keeps_the_writes_of_a_dead_member_at_their_time() -> None:

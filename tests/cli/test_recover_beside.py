@@ -76,6 +76,16 @@ def test_nor_is_one_that_has_made_something_else_fail(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.usefixtures("data")
+def test_an_error_that_is_its_own_cause_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(*_: object) -> None:
+        error = OSError()
+        raise error from error
+
+    monkeypatch.setattr(MapMachine, "_put", fail)
+    assert run(RECOVER) == 0
+
+
+@pytest.mark.usefixtures("data")
 def test_the_bump_is_the_one_that_is_given(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(f"{RECOVER} --bump 5000") == 0
     capsys.readouterr()

@@ -4,28 +4,15 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
-import anyio
 import pytest
-
-from folkmoot.cli.processes import local_cluster
 
 pytestmark = pytest.mark.e2e
 
 PAGE = (Path(__file__).parent.parent.parent / "docs" / "recipes.md").read_text()
 NIGHT, _, _ = PAGE.partition("\n## Workers")
 CRONTAB, SCRIPT, MARK_FIRST, PROGRAM = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
-
-
-@pytest.fixture(scope="module")
-def url() -> Iterator[str]:
-    with local_cluster(nodes=1, port=0) as cluster:
-        cluster.start()
-        anyio.run(cluster.wait_ready, 30.0)
-        yield cluster.url
-        anyio.run(cluster.stop)
 
 
 @pytest.fixture

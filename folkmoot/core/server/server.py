@@ -194,13 +194,12 @@ class Server:
         if config.join.addresses and is_unused(self._files):
             await check_free(self.transport, config)
             return await join(self.transport, config, identity.directory_id, levels, calls)
-        is_new = found is None or found.is_blank
-        if is_new and (config.join.replaces or not config.join.votes):
-            raise ConfigError(
-                "--replaces and --reader (join.replaces, join.votes) need --join: without it this "
-                "server would begin a cluster of its own"
-            )
         if found is None or found.is_blank:
+            if config.join.replaces or not config.join.votes:
+                raise ConfigError(
+                    "--replaces and --reader (join.replaces, join.votes) need --join: without it "
+                    "this server would begin a cluster of its own"
+                )
             return founded_alone(identity) if config.is_embedded else identity
         # Who joined later may have an id that no list of first members has.
         is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)

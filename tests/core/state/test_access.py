@@ -433,6 +433,16 @@ def test_the_sessions_of_a_revoked_token_end_and_it_opens_none() -> None:
     world.agree()
 
 
+def test_another_token_with_its_secret_does_not_keep_a_session_alive() -> None:
+    world = World()
+    session_id = world.batch(encode_open(b"secret", 1000, "", "", ANN)).opened[0].session_id
+    session = world.mux.sessions.holder(session_id)
+    seen_at = session.last_seen
+    world.tick(500)
+    world.batch(encode_open(b"secret", 1000, "", "", ANN, b"a" * 32))
+    assert session.last_seen == seen_at
+
+
 @pytest.mark.parametrize("who", ["node/1", "client/*", "local", ""])
 def test_a_token_is_for_one_client(who: str) -> None:
     assert code(World().root.do(0, "add_token", who, bytes(32), 1000)) == "bad_command"
