@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 from datetime import timedelta
+from itertools import chain, repeat
 from pathlib import Path
 from random import Random
 
@@ -36,6 +37,17 @@ async def test_which_occurrence_fires(
     monkeypatch.setattr(schedule, "LOOK_S", 0)
     monkeypatch.setattr(Every, "now", staticmethod(iter(times).__next__))
     assert await schedule._wait_until_due(Every(10), due) == fires
+
+
+@pytest.mark.anyio
+async def test_the_job_runs_for_that_occurrence(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def job(firing: schedule.Firing) -> None:
+        raise LookupError(firing.due)
+
+    monkeypatch.setattr(Every, "now", staticmethod(chain([5], repeat(47)).__next__))
+    async with folkmoot.open("memory://") as cluster:
+        with pytest.raises(LookupError, match=r"^40"):
+            await cluster.schedule("report", every=10).run(job, ends_on_error=True)
 
 
 @pytest.mark.parametrize("order", ["oldest first", "newest first", "any"])
