@@ -127,7 +127,7 @@ HELD_BY = {
     "Heap": "tests/core/server/test_free_memory.py",
     "Housekeeping": "tests/core/server/test_housekeeping.py",
     "IncomingLinks": "tests/core/server/test_incoming_links.py",
-    "Addresses": "tests/core/session/test_connector.py",
+    "OwnCluster": "tests/core/session/test_own_cluster.py",
     "EventChain": "tests/sim/checks/events.py",
     "Standing": "tests/core/replica/test_greeting.py",
     "MemberChanges": "tests/core/replica/test_member_changes.py",

@@ -84,7 +84,7 @@ class FileRecorder:
         if self._file.closed:
             return
         now, core = self.now(), self._core
-        if not self._cluster_id and core.connector.addresses.cluster_id:
+        if not self._cluster_id and core.connector.addresses.cluster.id:
             self._introduce(now)
         for answered in effects.answers:
             if isinstance(answered, ReadCall):
@@ -114,7 +114,7 @@ class FileRecorder:
         self._file.close()
 
     def _introduce(self, now: int) -> None:
-        self._cluster_id = self._core.connector.addresses.cluster_id + self._run_id
+        self._cluster_id = self._core.connector.addresses.cluster.id + self._run_id
         fields = {"format": FORMAT, "name": self._name, "cluster": self._cluster_id.hex()}
         unix_time = time.time_ns()
         self._add("client", now, fields | {"clock": _clock_name(), "unix_time": unix_time})

@@ -218,7 +218,7 @@ async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(machines:
     node = await machines.start(1)
     client = await machines.client(1)
     await Counter(client.resource("hits", "counter")).add(1, timeout=10)
-    known = client.core.connector.addresses.cluster_id
+    known = client.core.connector.addresses.cluster.id
     assert known == node.server.replica.cluster_id != b""
 
 

@@ -150,3 +150,15 @@ async def test_a_server_that_was_meant_to_join_begins_no_cluster(join: JoinConfi
     with pytest.raises(folkmoot.ConfigError, match="need --join"):
         async with folkmoot.Node(folkmoot.NodeConfig(join=join, **addresses)):
             pass
+
+
+async def test_a_program_whose_url_leads_to_two_clusters_changes_neither(
+    two: tuple[str, str],
+) -> None:
+    for _ in range(10):  # either may answer first
+        with pytest.raises(OtherCluster, match="correct the list"):
+            async with folkmoot.open(f"folkmoot://{two[0]},{two[1]}") as cluster:
+                await cluster.counter("visits").add(1)
+    for address in two:
+        async with folkmoot.open(f"folkmoot://{address}") as cluster:
+            assert await cluster.counter("visits").get() == 0

@@ -155,7 +155,7 @@ class Client:
 
     def use(self, addresses: Sequence[str], transport: Transport) -> None:
         """Say where to connect, and how, before the client is entered."""
-        self.core.connector.addresses.known = list(dict.fromkeys(addresses))
+        self.core.connector.addresses.cluster.given = list(dict.fromkeys(addresses))
         self._transport = transport
 
     async def __aenter__(self) -> Self:

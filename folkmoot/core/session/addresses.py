@@ -31,6 +31,7 @@ import attrs
 from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import FolkmootError, OtherCluster, PermissionDenied, RemoteProtocolError
+from folkmoot.core.session.own_cluster import OwnCluster
 
 NEVER = float("inf")
 _CAUSES_MAX = 32
@@ -87,7 +88,6 @@ class Peer:
     """The node id of the leader that was said to be there; 0: it is tried for itself."""
     node_id: int = 0
     """0 until it has said WELCOME."""
-    cluster_id: bytes = b""
     leader_id: int = 0
     leader_address: str = ""
     limits: dict[str, Any] = attrs.field(factory=dict)
@@ -99,48 +99,19 @@ class Peer:
 
 
 class Addresses:
-    """Addresses, hints and what went wrong where.
-
-    - `cluster_id` is that of the first server that served this client. One that only says WELCOME
-      may be a stranger, at an address that was written wrong. It changes once: where the cluster
-      lost its majority, and goes on as another one.
-    - Until then the client keeps to the first cluster that it has met: the address of a dead
-      member may be another cluster's by now. Only a given address can lead it to another one, and
-      only once the first does not answer where it did.
-    """
+    """Addresses, hints and what went wrong where."""
 
     def __init__(self, addresses: Sequence[str], config: ClientConfig, rng: Random) -> None:
-        self.known = list(dict.fromkeys(addresses))
-        """Those that were given."""
-        self.cluster_id = b""
+        self.cluster = OwnCluster(addresses)
         self.attempts = 0
         self.causes: dict[str, str] = {}
         """Address -> why it failed last."""
-        self.stranger = ""
-        """A given address at which another cluster answered when this client began: so the list
-        mixes two, and other clients may use the other one.
-        """
-        self._met = b""
-        """The cluster that has welcomed this client, before any has served it."""
-        self._met_at = ""
-        """Where it did so last; empty once an attempt there was not welcomed."""
-        self._ours: set[str] = set()
-        """Given addresses at which a server of this cluster has answered."""
-        self._tried: set[str] = set()
-        """Those that have been checked since all were."""
-        self._is_first_check = True
-        self._elsewhere: set[str] = set()
-        """Where another cluster has answered."""
         self._denied: dict[str, str] = {}
         """Where this client was not accepted as who it is, since it was last, and why."""
         self._config = config
         self._rng = rng
         self._told: list[str] = []
         """What servers have told besides, the newest last; at most _TOLD_MAX."""
-        self._is_told = False
-        """Servers of this cluster tell where its members are."""
-        self._members: Sequence[str] = ()
-        """Where the members are, as a server has said last."""
         self._served: set[str] = set()
         """Addresses at which this client was served."""
         self._told_left: list[str] = []
@@ -164,6 +135,11 @@ class Addresses:
         self._leader = 0
         self._leader_at = 0.0
         """When to go to the leader: with the others, but not all at once."""
+
+    @property
+    def known(self) -> list[str]:
+        """The addresses that were given."""
+        return self.cluster.given
 
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
@@ -189,23 +165,8 @@ class Addresses:
             return NEVER
         return max(self._leader_at, self._avoided.get(leader, (0.0, 0.0))[0])
 
-    @property
-    def unchecked(self) -> list[str]:
-        """Given addresses that are not known to be of this cluster; none, as mostly: servers tell
-        where the members are.
-        """
-        known = self._ours.union(self._members)
-        return [one for one in self.known if self._is_told and one not in known]
-
-    def to_check(self) -> Peer | None:
-        """Begin an attempt at the next of them; None: each was tried once more."""
-        # What has just failed would fail again.
-        tried = self._tried.union(self.causes) if self._is_first_check else self._tried
-        address = next((one for one in self.unchecked if one not in tried), None)
-        if address is None:
-            self._tried, self._is_first_check = set(), False
-            return None
-        self._tried.add(address)
+    def to_check(self, address: str) -> Peer:
+        """Begin an attempt that only asks to which cluster an address belongs."""
         peer = self._begin(address)
         peer.is_check = True
         return peer
@@ -244,48 +205,16 @@ class Addresses:
             raise RemoteProtocolError(
                 f"{peer.address} speaks protocol version {version}, this client {PROTOCOL_VERSION}"
             )
-        if self.cluster_id and not cluster_id:
-            raise RemoteProtocolError(f"{peer.address} belongs to a cluster that has not begun yet")
-        if self.cluster_id and self.cluster_id in limits.get("succeeds", ()):
-            if peer.is_check:  # while the old one serves, so somebody has begun a new one too early
-                raise RemoteProtocolError(f"{peer.address} belongs to the cluster that comes next")
-            self.cluster_id = cluster_id
-            self._elsewhere.clear()
-        if self.cluster_id and cluster_id != self.cluster_id:
-            self.stranger = peer.address if peer.is_check else self.stranger
-            raise OtherCluster(
-                f"{peer.address} belongs to cluster {cluster_id.hex()}, this client to "
-                f"{self.cluster_id.hex()}: the list of addresses mixes clusters"
-            )
-        if cluster_id and not self.cluster_id:
-            self._meet(peer.address, cluster_id, limits.get("succeeds", ()))
-        self._elsewhere.discard(peer.address)
-        self._ours.add(peer.address)
-        peer.node_id, peer.cluster_id, peer.limits = node_id, cluster_id, limits
+        succeeds = limits.get("succeeds", ())
+        if type(succeeds) not in (list, tuple):
+            raise RemoteProtocolError(f"{peer.address} tells earlier clusters that are no list")
+        self.cluster.welcomed(peer.address, cluster_id, succeeds, is_check=peer.is_check)
+        peer.node_id, peer.limits = node_id, limits
         sessions = limits.get("sessions", 0)
         self._sessions = sessions if type(sessions) is int else 0
-        self._is_told = self._is_told or "members" in limits
+        self.cluster.names_members |= "members" in limits
         self.told_members(peer, limits.get("members", []))
         self.told_leader(peer, now, leader_id, leader_address)
-
-    def _meet(self, address: str, cluster_id: bytes, succeeds: Sequence[bytes]) -> None:
-        """Note a cluster, before any has served. Raises OtherCluster if it is not the one meant."""
-        is_given = address in self.known
-        if not (self._met or is_given):
-            raise OtherCluster(
-                f"{address} was named by a server whose cluster has not begun, and may be of "
-                "another one: give the addresses of all members"
-            )
-        if self._met not in (b"", cluster_id, *succeeds):
-            is_contradicted = self._met_at not in ("", address)
-            if is_contradicted or not is_given:
-                raise OtherCluster(
-                    f"{address} belongs to cluster {cluster_id.hex()}, and "
-                    f"{self._met_at or 'the server that told of it'} does not: correct the address"
-                )
-            self._ours.clear()  # made anew, or another one: the rest is to be checked
-        self._met = cluster_id
-        self._met_at = address if is_given else self._met_at
 
     def ready(self, peer: Peer, now: float) -> None:
         """A connection carries the session: a leader there is avoided no more."""
@@ -293,7 +222,6 @@ class Addresses:
         peer.ready_at = now
         self._unanswered = 0
         self._served = {peer.address, *self._served.intersection([*self.known, *self._told])}
-        self.cluster_id = self.cluster_id or peer.cluster_id
         self.causes.pop(peer.address, None)
         self._avoided.pop(peer.leads, None)
         peer.leads = 0
@@ -301,9 +229,8 @@ class Addresses:
     def failed(self, peer: Peer, reason: str, now: float, leisure: float = 0.0) -> None:
         """An attempt failed, or a connection was lost; `leisure`: see `unsettled`."""
         self.note(peer, reason)
-        if peer.address == self._met_at and not peer.node_id:
-            self._met_at = ""
         if peer.is_check:
+            self.cluster.check_failed(peer.address)
             return
         if peer.is_connected and not peer.node_id:
             self._unanswered += 1
@@ -343,24 +270,13 @@ class Addresses:
         if isinstance(error, PermissionDenied):
             self._denied[peer.address] = str(error)
         elif isinstance(error, OtherCluster):
-            self._elsewhere.add(peer.address)
-            if peer.is_check:
-                self.stranger = peer.address
+            self.cluster.refused(peer.address, is_check=peer.is_check)
 
     def why_to_end(self) -> FolkmootError | None:
         """Say why this client cannot go on, whatever it tries; None if it can."""
-        if self.stranger:
-            return OtherCluster(
-                f"{self.stranger} belongs to another cluster than the other addresses: each "
-                "program would work with the one that answers first, so correct the list"
-            )
-        if self._elsewhere and self._elsewhere.issuperset(self.known):
-            return OtherCluster(
-                "another cluster answers at all of its addresses, so its own is gone: open it anew"
-            )
         if self._denied and 2 * len(self._denied.keys() & set(self.known)) > len(self.known):
             return PermissionDenied(next(iter(self._denied.values())))  # one alone may be behind
-        return None
+        return self.cluster.why_to_end()
 
     def note(self, peer: Peer, reason: str) -> None:
         """Remember what went wrong at an address."""
@@ -377,7 +293,7 @@ class Addresses:
         """A server of this cluster tells where the others are."""
         if type(others) is not list or not all(type(other) is str for other in others):
             raise RemoteProtocolError(f"{peer.address} tells members that are no list of addresses")
-        self._members = [peer.address, *others[:_TOLD_MAX]]
+        self.cluster.members = [peer.address, *others[:_TOLD_MAX]]
         for told in (peer.address, *others):
             is_new = told not in self.known and told not in self._told
             if is_new and 0 < len(told) <= _ADDRESS_CHARACTERS_MAX:
@@ -386,7 +302,7 @@ class Addresses:
 
     def _new_round(self, last: str) -> None:
         """Shuffle the addresses; attempts pop from the end, that of `last` comes last."""
-        served = [address for address in self._members if address in self._served]
+        served = [address for address in self.cluster.members if address in self._served]
         gone = [address for address in self.known if served and self._is_gone(address)]
         first = [address for address in (*self.known, *served) if address not in gone]
         rest = [address for address in (*self._told, *gone) if address not in first]
@@ -398,7 +314,7 @@ class Addresses:
 
     def _is_gone(self, address: str) -> bool:
         """Whether no member is at an address that was given, as far as is known."""
-        return address in self.causes and address not in self._members
+        return address in self.causes and address not in self.cluster.members
 
     def _shuffled(self, addresses: list[str], last: str) -> list[str]:
         others = [address for address in addresses if address != last]

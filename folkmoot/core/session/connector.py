@@ -13,7 +13,8 @@ answered a linearizable read.
 
 There are three reasons for a trial:
 
-- an address that was given is not known to belong to this cluster. It is only asked.
+- an address that was given is not known to belong to this cluster. It is only asked, and at the
+  client's start the session waits for that (see `own_cluster.py`).
 - the leader is elsewhere, and preferred. Only it will do.
 - the present server is in DOUBT (see `liveness.py`): it owes an answer and does not show that it
   serves. Any other will do, or another connection to the same. In an election no server can answer:
@@ -25,7 +26,6 @@ place at once, and so it does when the present one is lost.
 
 from __future__ import annotations
 
-import math
 from typing import Any, Protocol
 
 from folkmoot.core.client_frames import (
@@ -37,7 +37,6 @@ from folkmoot.core.client_frames import (
     read_frame,
 )
 from folkmoot.core.errors import FolkmootError, RemoteProtocolError, from_wire
-from folkmoot.core.reminder import Reminder
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
@@ -80,6 +79,8 @@ class Connector:
         self.present: Peer | None = None
         self.trial: Peer | None = None
         self.number = 0
+        self.is_waiting = False
+        """The present server has said WELCOME, and gets nothing until the addresses are checked."""
         self.doubt = Doubt()
         self.outage = Outage()
         self.effects = SessionEffects()
@@ -88,10 +89,6 @@ class Connector:
         self._name = name
         self._token = token
         self._trial_until = NEVER
-        self._check = Reminder(-math.inf)
-        """When to look at the given addresses that are not known to be of this cluster: at once,
-        and ever more seldom at those where nobody answers. Another cluster may begin there.
-        """
 
     @property
     def is_greeted(self) -> bool:
@@ -106,7 +103,7 @@ class Connector:
         if peer is not None:
             peer.is_connected = True
             self._step(peer, now)
-            hello = hello_frame(self.addresses.cluster_id, self._name, self._token)
+            hello = hello_frame(self.addresses.cluster.id, self._name, self._token)
             self.effects.send.append((number, hello))
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
@@ -140,7 +137,7 @@ class Connector:
         """The present server says who leads."""
         assert self.present is not None, "LEADER without a connection"
         self.addresses.told_leader(self.present, now, *fields)
-        if self.present.leader_id == 0:
+        if self.present.leader_id == 0 and not self.is_waiting:
             self.doubt.ask_now(now)
 
     def told_members(self, now: float, fields: list[Any]) -> None:
@@ -259,7 +256,8 @@ class Connector:
             return NEVER
         if present is None or self.doubt.is_certain:
             return self.addresses.next_at
-        check_at = self._check.at if present.ready_at is not None else NEVER
+        may_check = self.is_waiting or present.ready_at is not None
+        check_at = self.addresses.cluster.next_check.at if may_check else NEVER
         if may_move and present.leader_id != present.node_id:
             return min(check_at, self.addresses.leader_at(present))
         return check_at
@@ -269,11 +267,16 @@ class Connector:
         present, addresses = self.present, self.addresses
         if present is None or self.doubt.is_certain:
             peer = addresses.next()
+        elif unchecked := addresses.cluster.to_check(now):
+            peer = addresses.to_check(unchecked)
+        elif self.is_waiting:
+            self._settle(now)
+            self._begin(now)
+            return
+        elif self._attempt_at(may_move=may_move) <= now:
+            peer = addresses.to_leader(present)
         else:
-            check = self._to_check(now)
-            if check is None and self._attempt_at(may_move=may_move) > now:
-                return
-            peer = check or addresses.to_leader(present)
+            return
         if present is None:
             self._sit(peer)
             self._settle(now)
@@ -281,17 +284,6 @@ class Connector:
             self.trial = peer
             self._step(peer, now)
         self.effects.connect.append((peer.number, peer.address))
-
-    def _to_check(self, now: float) -> Peer | None:
-        """Begin an attempt at a given address that may be another cluster's, if that is due."""
-        if now < self._check.at:
-            return None
-        peer = self.addresses.to_check()
-        if peer is None:  # all were tried once more
-            self._check.is_due(now)
-            if not self.addresses.unchecked:
-                self._check.at = NEVER
-        return peer
 
     def _step(self, peer: Peer, now: float) -> None:
         """A server has come a step further; for the next it has time again."""
@@ -333,6 +325,7 @@ class Connector:
         self._session.left()
         self._session.suspend(reason)
         if trial is not None:
+            trial.is_check = False
             self._settle(now)
             if self.is_greeted:
                 self._begin(now)
@@ -351,6 +344,12 @@ class Connector:
         self._begin(now)
 
     def _begin(self, now: float) -> None:
+        """Have the present server carry the session, once the addresses are checked."""
+        cluster = self.addresses.cluster
+        self.is_waiting = not cluster.is_checked and bool(cluster.to_check(now))
+        if self.is_waiting:
+            self.doubt.shown(now, owes=False)
+            return
         try:
             self._session.begin(now)
         except RemoteProtocolError as error:
@@ -358,7 +357,7 @@ class Connector:
 
     def _sit(self, peer: Peer | None) -> None:
         """This is the present connection from now on."""
-        self.present = peer
+        self.present, self.is_waiting = peer, False
         self.number = 0 if peer is None else peer.number
         self.doubt.shown(0.0, owes=False)
 

@@ -293,7 +293,7 @@ class SessionClient:
     def effects(self, now: float) -> SessionEffects:
         """Take everything that shall happen now; builds the frames of what was issued."""
         if self._running:
-            if self.admin.waiting and self.connector.is_greeted:
+            if self.admin.waiting and self.connector.is_greeted and not self.connector.is_waiting:
                 self._sender.send(self.admin.take_frames())
             if self.bound and not self._closing:
                 self._sender.send_waiting(self.session.id, now)
@@ -386,7 +386,7 @@ class SessionClient:
     def _on_session(self, now: float, fields: list[Any]) -> None:
         session_id, timeout_ms, index, sequence = fields
         session, last = self.session, self.pipeline.last_sequence
-        if self.bound or session.id not in (0, session_id):
+        if self.bound or self.connector.is_waiting or session.id not in (0, session_id):
             raise RemoteProtocolError(f"SESSION {session_id}, which was not asked for")
         if session.doomed:
             self._sender.ask(now, FrameType.CLOSE_SESSION, session.id)

@@ -10,10 +10,8 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.errors import OtherCluster, PermissionDenied, RemoteProtocolError
+from folkmoot.core.errors import PermissionDenied, RemoteProtocolError
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
-
-OURS, OTHER = b"ours", b"other"
 
 
 class Loaded(Random):
@@ -35,10 +33,10 @@ def addresses_of(given: str = "a", share: float = 1.0, **settings: Any) -> Addre
     return Addresses(list(given), ClientConfig(**settings), rng)
 
 
-def welcome(addresses: Addresses, peer: Peer, cluster: bytes = OURS, **told: Any) -> Peer:
+def welcome(addresses: Addresses, peer: Peer, **told: Any) -> Peer:
     """The server says that it is node 9, and knows no leader."""
     peer.is_connected = True
-    addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, cluster, 9, 0, "", told)
+    addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, b"ours", 9, 0, "", told)
     return peer
 
 
@@ -281,114 +279,17 @@ def test_a_bounded_number_of_leaders_is_avoided(others: int, is_avoided: bool) -
 # whose servers they are
 
 
-def checked(addresses: Addresses) -> str:
-    """Where one round of checks goes, if nobody answers."""
-    tried = ""
-    while peer := addresses.to_check():
-        addresses.failed(peer, "down", 100.0)
-        tried += peer.address
-    return tried
-
-
-def test_given_addresses_that_no_member_has_are_checked_and_at_first_not_what_just_failed() -> None:
-    addresses = addresses_of("abcde")
-    fail(addresses)
-    served(addresses, members=["c"])
-    assert [checked(addresses), checked(addresses)] == ["de", "ade"]
-
-
-def test_nothing_is_checked_where_servers_do_not_tell_their_members() -> None:
-    addresses = addresses_of("ab")
-    served(addresses)
-    assert checked(addresses) == ""
-
-
-def test_another_name_of_a_member_is_checked_once() -> None:
-    addresses = addresses_of("ab")
-    present = served(addresses, members=["x"])
-    check = addresses.to_check()
-    assert check is not None
-    welcome(addresses, check, members=["x"])
-    addresses.told_members(present, ["x"])
-    assert addresses.unchecked == []
-
-
 def test_a_check_that_fails_is_no_failed_round() -> None:
     addresses = addresses_of("ab")
     served(addresses, members=[])
-    assert checked(addresses) == "b"
+    addresses.failed(addresses.to_check("b"), "down", 100.0)
     assert addresses.next_at < 100.0
 
 
-def test_a_check_that_is_welcomed_by_another_cluster_ends_the_client() -> None:
-    addresses = addresses_of("ab")
-    served(addresses, members=[])
-    check = addresses.to_check()
-    assert check is not None
-    with pytest.raises(OtherCluster):
-        welcome(addresses, check, OTHER)
-    assert str(addresses.why_to_end()).startswith("b belongs to another cluster")
-
-
-def test_a_client_ends_only_while_another_cluster_is_at_every_address() -> None:
-    addresses = addresses_of("ab")
-    for address in "ab":
-        assert addresses.why_to_end() is None
-        addresses.refused(Peer(1, address), OtherCluster("not yours"))
-    assert isinstance(addresses.why_to_end(), OtherCluster)
-    welcome(addresses, Peer(1, "a"))
-    assert addresses.why_to_end() is None
-
-
-def test_a_client_that_was_never_served_does_not_settle_at_a_dead_members_address() -> None:
-    """Reproduces two holders of a lock, in two clusters, by one URL."""
-    addresses = addresses_of("a")
-    welcome(addresses, addresses.next(), members=["b", "c"])
-    addresses.failed(Peer(7, "a"), "down", 1.0)
-    with pytest.raises(OtherCluster, match="c belongs to cluster 6f74686572, and the server that"):
-        welcome(addresses, Peer(8, "c"), OTHER)
-    addresses.ready(welcome(addresses, Peer(9, "b")), 2.0)
-    assert addresses.cluster_id == OURS
-
-
-def test_nor_at_a_given_one_while_the_cluster_that_it_has_met_answers() -> None:
-    addresses = addresses_of("ab")
-    first = welcome(addresses, Peer(1, "a"), members=["c"])
-    welcome(addresses, Peer(2, "c"))
-    addresses.failed(first, "no leader", 1.0)
-    addresses.failed(Peer(3, "c"), "down", 1.0)
-    with pytest.raises(OtherCluster, match=r"b belongs to cluster .*, and a does not"):
-        welcome(addresses, Peer(4, "b"), OTHER)
-    addresses.failed(Peer(5, "a", is_connected=True), "a proxy has closed it", 2.0)
-    addresses.ready(welcome(addresses, Peer(6, "b"), OTHER, members=[]), 3.0)
-    assert addresses.unchecked == ["a"]
-
-
-def test_a_server_whose_cluster_has_not_begun_leads_to_none() -> None:
-    addresses = addresses_of("a")
-    welcome(addresses, addresses.next(), b"", members=["b"])
-    with pytest.raises(OtherCluster, match="b was named by a server whose cluster has not begun"):
-        welcome(addresses, Peer(2, "b"))
-    welcome(addresses, Peer(3, "a"))
-    welcome(addresses, Peer(4, "b"))
-
-
-@pytest.mark.parametrize(("at", "told"), [("a", {}), ("z", {"succeeds": [OURS]})])
-def test_but_it_goes_on_in_a_cluster_that_was_made_anew(at: str, told: dict[str, Any]) -> None:
-    addresses = addresses_of("a")
-    welcome(addresses, addresses.next())
-    addresses.ready(welcome(addresses, Peer(2, at), OTHER, **told), 1.0)
-    assert addresses.cluster_id == OTHER
-
-
-def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
-    addresses = addresses_of("ab")
-    served(addresses)
-    addresses.refused(Peer(1, "a"), OtherCluster("not yours"))
-    welcome(addresses, Peer(2, "b"), OTHER, succeeds=[OURS])
-    assert addresses.cluster_id == OTHER
-    addresses.refused(Peer(3, "b"), OtherCluster("not yours"))
-    assert addresses.why_to_end() is None, "what refused the old one may well be of the new one"
+@pytest.mark.parametrize("succeeds", [7, "ours", None])
+def test_earlier_clusters_are_refused_if_they_are_no_list(succeeds: object) -> None:
+    with pytest.raises(RemoteProtocolError, match="no list"):
+        served(addresses_of(), succeeds=succeeds)
 
 
 @pytest.mark.parametrize(

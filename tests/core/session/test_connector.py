@@ -13,7 +13,7 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.config import ClientConfig
-from folkmoot.core.errors import OtherCluster, OutcomeUnknown, SessionExpired
+from folkmoot.core.errors import OutcomeUnknown, SessionExpired
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import Consistency
@@ -568,7 +568,7 @@ def test_a_client_ends_when_another_cluster_answers_everywhere() -> None:
 def test_a_client_goes_on_where_its_cluster_goes_on_after_it_lost_its_majority() -> None:
     """Reproduces programs that waited for ever for a cluster that was gone (folkmoot recover)."""
     client = ready()
-    before = client.core.connector.addresses.cluster_id
+    before = client.core.connector.addresses.cluster.id
     client.lose()
     client.wait_for_attempt()
     client.accept(cluster=b"the next cluster", limits={"succeeds": [before]})
@@ -581,24 +581,12 @@ def test_a_client_goes_on_where_its_cluster_goes_on_after_it_lost_its_majority()
 def test_a_cluster_that_has_not_begun_yet_is_none_to_go_on_in() -> None:
     """Its servers cannot say yet which it is: the client would follow any other from then on."""
     client = ready()
-    before = client.core.connector.addresses.cluster_id
+    before = client.core.connector.addresses.cluster.id
     client.lose()
     client.wait_for_attempt()
     client.accept(cluster=b"", limits={"succeeds": [before]})
     assert "has not begun yet" in client.disconnects[-1]
-    assert client.core.connector.addresses.cluster_id == before
-
-
-def test_a_cluster_that_was_begun_anew_while_the_old_one_serves_takes_no_client() -> None:
-    client = Driver(addresses=("a:1", "b:1", "c:1"))
-    client.accept(limits={"members": ["b:1"]})
-    client.session(timeout_ms=5000)
-    before = client.core.connector.addresses.cluster_id
-    assert client.trial == "c:1"
-    told = {"succeeds": [before]}
-    client.trial_receives(FrameType.WELCOME, PROTOCOL_VERSION, b"the next cluster", 9, 9, "", told)
-    assert client.state_names[-1] == "connected"
-    assert client.core.connector.addresses.cluster_id == before
+    assert client.core.connector.addresses.cluster.id == before
 
 
 @pytest.mark.parametrize("members", ["b:1", [1], {}])
@@ -734,13 +722,6 @@ def test_a_server_whose_limits_make_no_sense_is_left() -> None:
     assert "limits make no sense" in client.disconnects[0]
 
 
-def test_a_given_address_that_turns_out_to_be_of_this_cluster_is_only_asked() -> None:
-    client = Driver(addresses=TWO).ready(limits={"members": []})
-    client.trial_welcomed(leader=1)
-    assert client.disconnects == ["it belongs to this cluster"]
-    assert [kind for kind, _ in client.trial_sent] == [FrameType.HELLO]
-
-
 def test_a_welcome_may_come_in_pieces() -> None:
     client = Driver()
     client.connected()
@@ -815,39 +796,6 @@ def test_once_a_cluster_has_moved_the_addresses_that_were_given_are_tried_in_tur
     tried = [addresses.next().address for _ in range(40)]
     assert tried.count("x:1") == 20
     assert {*tried} == {"a:1", "b:1", "c:1", "x:1", "y:1"}
-
-
-def test_a_list_of_addresses_that_mixes_two_clusters_is_refused() -> None:
-    """Else one worker holds a lock in the one cluster, and another the same lock in the other."""
-    client = Driver(addresses=("a:1", "b:1", "c:1"))
-    client.accept(limits={"members": ["b:1"]})
-    client.session(timeout_ms=5000)
-    call = client.do(client.target())
-    assert client.trial == "c:1", "b is known to belong to it"
-    client.trial_receives(FrameType.REFUSED, "other_cluster", "the client belongs to cluster 01")
-    assert client.state_names[-1] == "closed"
-    assert "c:1 belongs to another cluster than the other addresses" in client.warnings[-1]
-    assert isinstance(call.error, OtherCluster | OutcomeUnknown)
-    assert "c:1 belongs to another cluster" in str(call.error), "it says why"
-
-
-def test_where_another_cluster_begins_later_is_found_as_well() -> None:
-    """Reproduces two clients with one list in one lock: a server had lost its disk, and begun anew,
-    before the others were up.
-    """
-    client = Driver(ClientConfig(session_timeout_s=600), addresses=("a:1", "b:1"))
-    client.accept(limits={"members": []})
-    client.session(timeout_ms=600_000)
-    tried_at = []
-    for _ in range(5):
-        while not client.trial:
-            client.wait(0.25)
-        tried_at.append(client.now - 100.0)
-        client.trial_lost()
-    assert tried_at == [0.0, 2.0, 6.0, 14.0, 30.0], "ever more seldom"
-    client.wait(32.0)
-    client.trial_receives(FrameType.REFUSED, "other_cluster", "the client belongs to cluster 01")
-    assert "belongs to another cluster than the other addresses" in client.warnings[-1]
 
 
 @pytest.mark.parametrize("closes_first", [True, False])
