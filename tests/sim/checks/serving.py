@@ -32,6 +32,7 @@ class ServedSoon(Checker):
     """Since when the state is what it is."""
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
+    _over_quota: set[SimClient] = attrs.field(factory=set)
 
     def step(self, step: Step) -> None:
         """A client whose session is ended for its rights begins anew."""
@@ -51,13 +52,16 @@ class ServedSoon(Checker):
         served = client.core.state is ConnectionState.CONNECTED
         if served:
             self._served_at[client] = now
+            self._over_quota.discard(client)
+        elif any("quota of" in why for why in client.core.connector.addresses.causes.values()):
+            self._over_quota.add(client)  # a cause is forgotten as soon as a session is resumed
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
         if served:
             return
-        if "quota of" in client.core.connector.describe():
+        if client in self._over_quota:
             # It was sent away for its rate, or waits until the session of an earlier life expires.
             waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
             if waited_s < limit_s + options.session_timeout_s:
