@@ -47,11 +47,11 @@ class TokenBucket(folkmoot.Machine):
         """Take tokens and return 0; or take none, and return in how many ms to try again."""
         if not 0 < tokens * 1000 <= self._full:  # before anything has changed
             raise folkmoot.LimitExceeded(f"{tokens} tokens: 1 to {self._full // 1000} can be taken")
-        self._level, self._filled_at = self._level_at(context.time), context.time
-        missing = tokens * 1000 - self._level
+        missing = tokens * 1000 - self._level_at(context.time)
         if missing > 0:
             return -(-missing // self._per_second)  # rounded up
-        self._level -= tokens * 1000
+        context.accept()  # from here on, something changes
+        self._level, self._filled_at = -missing, context.time
         self._taken += tokens
         return 0
 

@@ -132,9 +132,14 @@ def check(
     more += ["--json"] if options.json else []
     heard = log_check.find_fault(options, directory, more)
     if not heard.fault:
+        for name, why in heard.broken.items():
+            options.notice(
+                f"with these machines {name!r} is broken: {why}. If it is not on the other "
+                "members, a server would stop there"
+            )
         if heard.code == ExitCode.OK:
             options.out.show(
-                {"directory": str(directory), "fault": None},
+                {"directory": str(directory), "fault": None, "broken": heard.broken},
                 f"{directory}: all of its log can be applied",
             )
         return heard.code

@@ -21,6 +21,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +32,7 @@ from folkmoot.cli.log_entries import entry_row
 from folkmoot.cli.offline import StoppedMember, stopped_member
 from folkmoot.cli.processes import ending
 from folkmoot.cli.progress_bar import Bars
+from folkmoot.core.replica.status import BROKEN_MAX
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.replay import EntryFault
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
@@ -78,6 +80,8 @@ def _replay(member: StoppedMember, singly_from: int) -> None:
     except EntryFault as error:
         _say_entry(entry_row(error.batch, error.index, replay.state))
         raise
+    broken = islice(replay.state.directory.broken.values(), BROKEN_MAX)
+    _say(broken={one.name: str(one.fault) for one in broken})
 
 
 def _say_entry(row: dict[str, object]) -> None:
@@ -111,6 +115,8 @@ class Heard:
     """Why it could not go on."""
     mark: Sequence[Any] | None = None
     """What to mark as broken, so that a server can: entry, resource, call."""
+    broken: dict[str, str] = attrs.field(factory=dict)
+    """The first resources that are broken at the end, and why."""
 
 
 def find_fault(options: Options, directory: Path, more: Sequence[str]) -> Heard:

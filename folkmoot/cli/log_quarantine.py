@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from folkmoot.cli.log_entries import entry_in
-from folkmoot.cli.offline import StoppedMember, stopped_member
+from folkmoot.cli.offline import StoppedMember, keep_owner, stopped_member
 from folkmoot.core.errors import UsageError
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.known_faults import write_known_faults
+from folkmoot.core.storage.known_faults import NAME, write_known_faults
 from folkmoot.core.storage.memory import MemoryFiles
 
 if TYPE_CHECKING:
@@ -55,6 +55,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
             write_known_faults(files, list(known.values()))
         finally:
             files.close()
+        keep_owner([directory / NAME], directory)
         return True
 
 

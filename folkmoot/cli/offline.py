@@ -6,8 +6,9 @@ whose machine fails there; or, where no machine is at fault, that entry and all 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import contextmanager
+import os
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -118,9 +119,15 @@ def _replay(options: Options, member: StoppedMember, replay: Replay) -> None:
 
 @contextmanager
 def stopped_member(
-    options: Options, directory: Path, machines: Sequence[type[Machine]], scratch: Files
+    options: Options,
+    directory: Path,
+    machines: Sequence[type[Machine]],
+    scratch: Files,
+    *,
+    trimmed: bool = False,
 ) -> Iterator[StoppedMember]:
     """Have the directory locked and open in the block. What is written goes to `scratch`.
+    `trimmed`: the log that the snapshot speaks for is not read.
 
     Raises DirectoryLocked where its server runs, UsageError where there is nothing, StorageCorrupt.
     """
@@ -129,11 +136,28 @@ def stopped_member(
     config = options.load().node
     storage = attrs.evolve(config.storage, fsync=False)
     files = DirectoryFiles(directory, Keyring.load(storage.keyring))
-    store = LogStore.open(OverlayFiles(files, scratch), storage, None)
-    try:
+    with closing(OverlayFiles(files, scratch)) as overlay:
+        overlay.lock()
+        if trimmed:
+            _trim(overlay)
+        store = LogStore(overlay, storage, None)
         if not store.last_index:
             raise UsageError(f"{directory} holds nothing yet: its log is empty")
         registry = Registry.of([*BUILTIN_MACHINES, *machines])
         yield StoppedMember(store, attrs.evolve(config, storage=storage), registry)
-    finally:
-        store.close()
+
+
+def _trim(files: Files) -> None:
+    """Let the log begin where the snapshot ends: damage before that must not stop a rescue."""
+    found = manifest.load_manifest(files)
+    kept = [one for one in found.segments if one.first_index > found.compaction.index]
+    trimmed = attrs.evolve(found, start=found.compaction, segments=tuple(kept))
+    manifest.replace_manifest(files, trimmed)
+
+
+def keep_owner(paths: Iterable[Path], like: Path) -> None:
+    """Give what root has made to the owner of a data directory: its server runs as that user."""
+    owner = like.stat()
+    if os.geteuid() == 0 and owner.st_uid != 0:
+        for path in paths:
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

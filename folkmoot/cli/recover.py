@@ -92,11 +92,12 @@ def recover(
         if not sys.stdin.isatty():
             raise click.UsageError("nobody is there to ask: give --yes")
         click.confirm("Begin a new cluster?", abort=True)
+    from folkmoot.cli.offline import keep_owner
     from folkmoot.cli.snapshot_restore import restore
     from folkmoot.cli.snapshot_save import saved_offline
     from folkmoot.core.snapshot.new_cluster import RECOVERY_BUMP
 
-    old, kinds = directory.absolute(), [load_machine(one) for one in machines]
+    old, kinds = directory.resolve(), [load_machine(one) for one in machines]
     if to is None and old.is_mount():
         raise click.UsageError(f"{directory} is a mount point: give --to, and a directory below it")
     made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
@@ -109,6 +110,7 @@ def recover(
             if to is None:
                 _move_leftover_aside(options, made, old)
             restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
+            keep_owner([made, *made.rglob("*")], old)
             options.applied = "maybe"
             kept = _take_its_place(made, old) if to is None else old
     finally:

@@ -306,8 +306,8 @@ def saved_offline(
     with (
         target(path, force=force, encrypt_for=encrypt_for) as file,
         # What is worked on may be plain, which the disk of an encrypted backup must not see.
-        file.scratch(Path(directory).resolve() if encrypt_for else file.path) as scratch,
-        stopped_member(options, directory, machines, scratch) as member,
+        file.scratch(_on_its_disk(directory) if encrypt_for else file.path) as scratch,
+        stopped_member(options, directory, machines, scratch, trimmed=True) as member,
     ):
         left_out = [member.cut_before(before)] if before is not None else []
         entries = member.log_entries
@@ -319,6 +319,12 @@ def saved_offline(
         counted = anyio.run(_read_back, options, writer)
         file.finish(writer, f"{_who()}, from {directory}", counted)
         yield Saved(path, writer, counted, file.public, entries, left_out)
+
+
+def _on_its_disk(directory: Path) -> Path:
+    """Return a path beside which files are on the same disk as those of a directory."""
+    real = directory.resolve()
+    return real / "within" if real.is_mount() else real
 
 
 def _copy(options: Options, file: SaveTarget, archive: Archive, writer: BackupWriter) -> None:

@@ -69,10 +69,8 @@ class OpenClaim:
     """One claim that could still hear something."""
 
     holding: Holding
-    task: tuple[ref[Any], str] | None
-    """Who asked for what: the task (or thread), and the cursor, if any. None where the task has a
-    claim already, and only asks whether it is free.
-    """
+    task: tuple[ref[Any], str]
+    """Who asked for what: the task (or thread), and the cursor, if any."""
     waiter: Waiter[None] = attrs.field(factory=Waiter)
     """Done once it is granted, or will never be."""
     call: Call[Any] | None = None
@@ -237,8 +235,9 @@ class Claims:
     def held_by_caller(self) -> Holding | None:
         """What this task or thread has been granted, and has not released or lost."""
         me = ref(caller())
-        claims = [one for one in self._claims.values() if one.task is not None]
-        mine = (one.holding for one in claims if one.task == (me, one.holding.cursor))
+        mine = (
+            one.holding for one in self._claims.values() if one.task == (me, one.holding.cursor)
+        )
         return next((one for one in mine if one.counts), None)
 
     def suspend(self) -> list[OpenClaim]:
@@ -257,7 +256,7 @@ class Claims:
         claim = self._claims.pop(holding.request, None)
         if claim is not None:
             claim.is_listed = False
-            if claim.task is not None and holding.words.is_exclusive:
+            if holding.words.is_exclusive:
                 self._tasks[claim.task] -= 1
                 if not self._tasks[claim.task]:
                     del self._tasks[claim.task]
@@ -274,8 +273,8 @@ class Claims:
             )
         if not self._claims:
             holding.resource.listen(self)
-        claim = self._claims[holding.request] = OpenClaim(holding, None if has_one else task)
-        if holding.words.is_exclusive and not has_one:
+        claim = self._claims[holding.request] = OpenClaim(holding, task)
+        if holding.words.is_exclusive:
             self._tasks[task] += 1
         return claim
 

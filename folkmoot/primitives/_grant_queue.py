@@ -330,8 +330,10 @@ class GrantQueue:
 
     def inherited_by(self, session: int) -> list[Claim]:
         """Return what was handed over to a session, and no task of it has asked for yet."""
+        # By token: the order of the keys of `inherited` is another one after a restore.
         found = (self.inherited or {}).items()
-        return [one for (heir, _), mine in found if heir == session for one in mine.values()]
+        claims = (one for (heir, _), mine in found if heir == session for one in mine.values())
+        return sorted(claims, key=attrgetter("token"))
 
     def give_inherited(self, context: Context, session: int) -> list[Claim]:
         """Give what was handed over to a session to its tasks that wait already; return those."""

@@ -6,6 +6,7 @@ one where the session alone was lost.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
@@ -23,6 +24,7 @@ from folkmoot.core.errors import (
     SessionEnded,
     UsageError,
 )
+from folkmoot.core.session.events import LAST_EVENTS
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.primitives._modify_turns import turn
 from folkmoot.primitives._options import Budget
@@ -34,7 +36,7 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-
+logger = logging.getLogger("folkmoot.client")
 AGAIN_S = 1.0
 LOOK_S = 0.25
 """So often it looks whether a name is free."""
@@ -64,6 +66,17 @@ class Kept(Generic[V]):
         """So long it waits for a name that another has."""
         self._rejoin: _Rejoin | None = None
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether others see it under its name, as far as this client knows.
+
+        Not from the loss of a session until it has joined again. That waits while another has taken
+        the name.
+        """
+        rejoin = self._rejoin
+        is_there = rejoin is not None and rejoin.is_wanted and rejoin.is_listed
+        return is_there and not self._resource.client.is_overdue()
+
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the value, which others see. Watches hear Changed."""
         await self._update(lambda _: value, timeout)
@@ -86,6 +99,7 @@ class Kept(Generic[V]):
                 if not call.sequence or getattr(error, "applied", None) == "no":
                     self._value, self._data = before
                 raise
+            self._rejoin.joined(call.session_id)
 
     async def __aenter__(self) -> Self:
         if self._rejoin is not None:
@@ -131,7 +145,8 @@ class Kept(Generic[V]):
         if self.name[-1:] not in ("", "/"):  # else the cluster makes one that nobody has
             here.add(self.name)
         try:
-            name, _ = await self._resource.command(GroupMachine.join, *self._args())
+            call = self._resource.send(GroupMachine.join, *self._args())
+            name, _ = await call.wait()
         except CommandError:
             here.discard(self.name)
             raise
@@ -139,6 +154,8 @@ class Kept(Generic[V]):
             self._leave()
             raise
         here.add(name)
+        assert self._rejoin is not None, "joined before it was entered"
+        self._rejoin.joined(call.session_id)
         return name
 
     def _args(self) -> tuple[str, bytes, int]:
@@ -171,15 +188,24 @@ class _Rejoin:
         self.args = args
         self.is_wanted = False
         """From the first join that has succeeded until the body ends."""
+        self.is_listed = False
+        self.is_warned = False
         self._is_lost = False
+
+    def joined(self, session_id: int) -> None:
+        """A `join` of that session has succeeded."""
+        self.is_listed = not self._is_lost and session_id == self.resource.client.session_id
+        self.is_warned = False
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
         """Pass over what happens to others."""
+        if kind in LAST_EVENTS:
+            self.is_listed = False
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
         """Join when there is another session."""
         if state is ConnectionState.EXPIRED:
-            self._is_lost = True
+            self._is_lost, self.is_listed = True, False
         elif state is ConnectionState.CONNECTED and self._is_lost:
             self._is_lost = False
             if self.is_wanted:
@@ -197,8 +223,17 @@ class _Joining(Insistent):
 
     def finished(self) -> None:
         """Try again later, unless it is done, or the session has ended."""
-        if self.error is not None and not isinstance(self.error, SessionEnded | ClosedError):
-            self.resource.client.expire_after(self, AGAIN_S)
+        rejoin, resource = self._rejoin, self.resource
+        if self.error is None:
+            rejoin.joined(self.session_id)
+        elif not isinstance(self.error, SessionEnded | ClosedError):
+            resource.client.expire_after(self, AGAIN_S)
+            if not rejoin.is_warned:
+                rejoin.is_warned = True
+                logger.warning(
+                    "%r has lost its session and cannot join %s %r again: %s; it goes on trying",
+                    *(rejoin.args()[0], resource.type_name, resource.name, self.error),
+                )
 
     def run_out(self) -> None:
         """It is time to try again, if that is still wanted, and still the same session."""

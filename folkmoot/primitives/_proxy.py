@@ -39,6 +39,11 @@ class Proxy:
         if isinstance(resource, str):
             name = type(self).__name__
             raise UsageError(f"a {name} belongs to a cluster: cluster.{name.lower()}({resource!r})")
+        if not hasattr(resource, "client"):
+            raise UsageError(
+                f"a {type(self).__name__} needs a resource of an asynchronous cluster, not "
+                f"{resource!r}: with folkmoot.sync call its command() and query() yourself"
+            )
         self._resource = resource
         self._client = resource.client
         self._revision = 0

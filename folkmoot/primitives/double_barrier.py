@@ -109,7 +109,7 @@ class DoubleBarrier(Waiting):
             for one in parties
             if not (one.has_left and one.caller() in (None, me))
         ]
-        self._keep(party)
+        self._keep(self._client.session_id, party)
 
     async def leave(self, *, timeout: Duration | None = None) -> None:
         """Leave, and wait until all have: a cancellation or a timeout ends this wait alone, and
@@ -117,6 +117,7 @@ class DoubleBarrier(Waiting):
 
         Raises NotHeld where no party of this client is inside.
         """
+        self._client.check_alone(f"to leave {self!r}")
         party, wanted = self._party(), "all parties to leave"
         args = DoubleBarrierMachine.leave, 0 if party is None else party.number
         try:
@@ -130,12 +131,12 @@ class DoubleBarrier(Waiting):
                 raise
             self._leave_at_once(party)
             if party is not None:
-                self._keep(party.number, has_left=True)
+                self._keep(party.session, party.number, has_left=True)
             raise
 
-    def _keep(self, number: int, *, has_left: bool = False) -> None:
+    def _keep(self, session: int, number: int, *, has_left: bool = False) -> None:
         """Remember a party of this task or thread, and the session under which it is inside."""
-        party = _Party(ref(caller()), self._client.session_id, number, has_left)
+        party = _Party(ref(caller()), session, number, has_left)
         _PARTIES.setdefault(self._resource, []).append(party)
 
     def _party(self) -> _Party | None:

@@ -8,9 +8,9 @@ replicated state: listed in order, and withdrawn by cancellation, by timeout (on
 their session. A newcomer of higher priority passes those who wait and never deposes the leader.
 
 GUARDED CODE. What runs "while leader" (`lead`, `run`) is cancelled before the cluster can elect a
-candidate of another session; then LeadershipLost is raised. A transfer is orderly as well: the
-leader's code is cancelled first, and the leadership passes when it has ended. Only an eviction does
-not wait, which is what it is for.
+candidate of another session; then LeadershipLost is raised. A transfer and `resign` are orderly as
+well: the leader's code is cancelled first, and the leadership passes when it has ended. Only an
+eviction does not wait, which is what it is for.
 
 WHAT IT DOES NOT. What a leader has sent elsewhere may arrive after its reign. Pass the token on;
 this toolkit's own writes take `fence=term`.
@@ -323,10 +323,11 @@ class Election(Proxy, Generic[V]):
     ) -> int:
         """End a candidacy of this client, leading or waiting, or all; return how many.
 
-        Its task gets LeadershipLost with the cause "resigned". Watches hear Vacant.
+        Its task gets LeadershipLost with the cause "resigned". A leader's body is cancelled, and
+        the leadership passes when that has ended, which may be after this has returned.
         """
         number = None if candidate is None else _number(candidate)
-        return await self._resource.command(ElectionMachine.resign, number, timeout=timeout)
+        return await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
         """Change the value of the leader, who is of this client; return the revision.

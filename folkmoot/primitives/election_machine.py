@@ -8,7 +8,8 @@ When a leader goes, the first candidate in the queue leads from that same entry 
 ordered by priority, and then first come, first served; a newcomer never deposes the leader.
 
     commands   campaign(request, value, priority, timeout_ms) -> [candidate, token or 0]
-               withdraw(request)     resign(candidate or nil) -> count     proclaim(token, value)
+               withdraw(request)     resign(candidate or nil, orderly) -> count
+               proclaim(token, value)
                promote(candidate)    transfer(candidate)    evict(candidate)    (un)subscribe
     queries    leader()   describe()
     events     to the owner of a claim: see `_grant_queue.py`; to subscribers, each about one reign:
@@ -111,23 +112,24 @@ class ElectionMachine(HeldMachine):
 
     @command
     @frees
-    def resign(self, context: Context, candidate: int | None = None) -> int:
-        """End one candidacy of the session, or all, and tell the tasks that wait or lead by it."""
-        if candidate is not None:
+    def resign(self, context: Context, candidate: int | None = None, orderly: bool = False) -> int:
+        """End one candidacy of the session, or all, and tell the tasks that wait or lead by it.
+
+        `orderly`: a leader is asked to end its work first. Clients of 0.1.0 did not ask for that.
+        """
+        if candidate is None:
+            mine = self._grants.of_session(context.session)
+        else:
             claim = self._grants.numbered(candidate)
-            if claim is None or claim.session != context.session:
-                return 0
-            context.accept()
-            self.eject(context, claim, "resigned")
-            return 1
-        mine, holder = self._grants.of_session(context.session), self._grants.holder
+            mine = [claim] if claim is not None and claim.session == context.session else []
         if mine:
             context.accept()
+        holder = self._grants.holder
         # Those who wait go first, so that the session does not succeed itself on its way out.
-        self._grants.eject_all(
-            context, [claim for claim in mine if claim is not holder], "resigned"
-        )
-        if holder is not None and holder.session == context.session:
+        self._grants.eject_all(context, [one for one in mine if one is not holder], "resigned")
+        if holder in mine and orderly:
+            self._ask_to_go(context, holder, "resigned")
+        elif holder in mine:
             self.eject(context, holder, "resigned")
         return len(mine)
 
@@ -165,10 +167,7 @@ class ElectionMachine(HeldMachine):
         self._grants.promote(claim)
         holder = self._grants.holder
         assert holder is not None, f"candidate {candidate} waits and there is no leader"
-        if holder.until == INHERITED:  # nobody works under it yet
-            self._end(context, holder)
-        else:
-            self._grants.revoke(context, holder, "transferred")
+        self._ask_to_go(context, holder, "transferred")
         return True
 
     @command
@@ -207,6 +206,13 @@ class ElectionMachine(HeldMachine):
     def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
         """Tell that a reign has ended."""
         self.tell(context, "vacant", [claims[0].token, _CAUSES.get(cause, cause)])
+
+    def _ask_to_go(self, context: Context, holder: Claim, cause: str) -> None:
+        """Have the leader end its work; the leadership passes when it has."""
+        if holder.until == INHERITED:  # nobody works under it yet
+            self._end(context, holder)
+        else:
+            self._grants.revoke(context, holder, cause)
 
     def _waiting(self, candidate: int) -> Claim | None:
         claim = self._grants.numbered(candidate)

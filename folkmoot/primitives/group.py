@@ -44,7 +44,13 @@ class GroupMessage:
 
 
 class Membership(Kept[V]):
-    """A member of a group, while its body runs: `name`, `update(value)`, `send`, `messages`."""
+    """A member of a group, while its body runs: `name`, `share(keys)`, `update`, `send`."""
+
+    async def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the keys that `assign` gives to this member; none while it is not listed."""
+        was_listed = self.is_listed
+        shares = await Group[V](self._resource).assign(keys, **options)
+        return shares.get(self.name, []) if was_listed and self.is_listed else []
 
     async def send(self, value: Any, to: str = "", **options: Unpack[WriteOptions]) -> int:
         """Send a message as this member, to another one or to all; return how many got it."""
@@ -107,12 +113,12 @@ class Group(Mapped[V], Generic[V]):
         """Share out keys (partitions, shards) among the members; return those of each member.
 
         All who ask while the same members are there get the same, and no member gets two more than
-        another. When one comes or goes, little more than its share moves.
+        another. When one comes or goes, its share moves, and some more for that balance.
         """
         found: dict[str, list[str]] = {name: [] for name in await self._map.keys(**options)}
         if not found:
             return found
-        wanted = sorted(keys)
+        wanted = sorted(set(keys))
         least, rest = divmod(len(wanted), len(found))
         for key in wanted:
             free = [name for name, has in found.items() if len(has) < least + (rest > 0)]

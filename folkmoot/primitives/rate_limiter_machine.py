@@ -111,7 +111,7 @@ class RateLimiterMachine(Machine):
 
     def idle(self) -> bool:
         """Say whether it is as new."""
-        return not self._next
+        return not (self._next or self._returned)
 
     def snapshot(self) -> Any:
         """Return the time, and what was given back."""

@@ -30,7 +30,9 @@ class SemaphoreMachine(SharedMachine):
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._permits = self._grants.size = config.get("permits", 1)
+        self._grants.size = config.get("permits", 1)
+        self._is_resized = False
+        """Then it is kept, whatever its size: the next client could make it anew with another."""
 
     @command
     def acquire(
@@ -69,8 +71,7 @@ class SemaphoreMachine(SharedMachine):
         """
         before = self._grants.size
         context.accept()  # it has no condition, so it refuses no transaction
-        if permits != before:
-            self._grants.size = permits
+        self._grants.size, self._is_resized = permits, True
         if permits < before:
             wanting = [claim for claim in self._grants.queue() if claim.part > permits]
             context.worked(self._grants.queued)
@@ -80,5 +81,14 @@ class SemaphoreMachine(SharedMachine):
         return before
 
     def is_empty(self) -> bool:
-        """Say whether nobody holds or waits, and there are as many permits as at first."""
-        return self._grants.size == self._permits and super().is_empty()
+        """Say whether nobody holds or waits, and nobody has said how many permits there are."""
+        return not self._is_resized and super().is_empty()
+
+    def state(self) -> Any:
+        """Return who holds and waits, and whether it was resized."""
+        return [super().state(), self._is_resized]
+
+    def load(self, data: Any) -> None:
+        """Take what `state` gave."""
+        grants, self._is_resized = data
+        super().load(grants)

@@ -875,7 +875,9 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
     ) -> int:
         """End a candidacy of this client, leading or waiting, or all; return how many.
 
-        Its thread gets LeadershipLost with the cause "resigned". Watches hear Vacant.
+        Its thread gets LeadershipLost with the cause "resigned". A leader's body is told (see
+        `held.lost`), and the leadership passes when that has ended, which may be after this has
+        returned.
         """
         return self._run(lambda: self._async.resign(candidate, timeout=timeout))
 
@@ -1225,7 +1227,7 @@ class Group(Proxy[_group.Group[V]], Generic[V]):
         """Share out keys (partitions, shards) among the members; return those of each member.
 
         All who ask while the same members are there get the same, and no member gets two more than
-        another. When one comes or goes, little more than its share moves.
+        another. When one comes or goes, its share moves, and some more for that balance.
         """
         return self._run(lambda: self._async.assign(keys, **options))
 

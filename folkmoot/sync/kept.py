@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _kept, group, registry
-from folkmoot.primitives._options import WriteOptions
+from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync
 from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
@@ -34,6 +34,11 @@ class Kept(Generic[K]):
         """Under which it is known; if it is given by the cluster, once it is entered."""
         return self._async.name
 
+    @property
+    def is_listed(self) -> bool:
+        """Whether others see it under its name, as far as this client knows."""
+        return self._process is this_process() and self._async.is_listed
+
     def __enter__(self) -> Self:
         enter(self._cluster, self, self._async)
         return self
@@ -53,7 +58,12 @@ class Kept(Generic[K]):
 
 
 class Membership(Kept[group.Membership[V]], Generic[V]):
-    """A member of a group, while its body runs: `name`, `update(value)`, `send`, `messages`."""
+    """A member of a group, while its body runs: `name`, `share(keys)`, `update`, `send`."""
+
+    def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the keys that `assign` gives to this member; none while it is not listed."""
+        wanted = list(keys)
+        return self._cluster.run(lambda: self._async.share(wanted, **options))
 
     def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the value, which others see. Watches hear Changed."""

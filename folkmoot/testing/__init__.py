@@ -6,10 +6,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 from unittest import mock
 
+from folkmoot.core.state.machine import Machine
 from folkmoot.testing import virtual_time
 from folkmoot.testing.machine import MachineHarness, check_machine
 from folkmoot.testing.servers import Servers, three_servers
@@ -31,14 +32,20 @@ LIMIT_S = 3600.0
 """A test that has not ended after an hour of its own time waits for what never comes."""
 
 
-def simulate(function: Callable[[Simulation], Awaitable[T]], *, seed: int = 0) -> T:
+def simulate(
+    function: Callable[[Simulation], Awaitable[T]],
+    *,
+    seed: int = 0,
+    machines: Sequence[type[Machine]] = (),
+) -> T:
     """Run `function(simulation)` with a simulated cluster, in virtual time; return what it returns.
 
-    What it raises has a note that tells what happened to the cluster and its clients.
+    `machines` are of your own. What it raises has a note that tells what happened to the cluster
+    and its clients.
     """
 
     async def run() -> T:
-        simulation = Simulation(seed)
+        simulation = Simulation(seed, machines=machines)
         async with simulation:
             with mock.patch.dict(os.environ, {"FOLKMOOT_URL": simulation.url}):
                 try:

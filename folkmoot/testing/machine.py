@@ -98,7 +98,9 @@ class MachineHarness:
         self.log.begin(self.index, self.time, session, name, args)
         try:
             answer = self._call(self.machine.commands[name], args)
-        except CommandError:
+        except CommandError as error:
+            kind = type(error)
+            assert type(kind.code) is str, f"the code of {kind.__name__} is no text"
             assert self.digest() == before, f"{name}{args} was refused and changed the state"
             assert tried is not _Accepted, f"{name}{args} was refused behind context.accept()"
             raise
@@ -278,14 +280,22 @@ class MachineHarness:
 class MachineTwins:
     """Two harnesses of one machine: one is restored now and then, the other never.
 
-    Answers, events and whole state of both must stay equal, byte for byte.
+    Answers, events and whole state of both must stay equal, byte for byte. With `previous`, the one
+    that is never restored is of that earlier version, and the other runs as it does beside it.
     """
 
     harness: type[MachineHarness] = MachineHarness
 
-    def __init__(self, kind: type[Machine], config: Mapping[str, Any] | None = None) -> None:
+    def __init__(
+        self,
+        kind: type[Machine],
+        config: Mapping[str, Any] | None = None,
+        previous: type[Machine] | None = None,
+    ) -> None:
         self.restored = self.harness(kind, config)
-        self.continued = self.harness(kind, config)
+        self.continued = self.harness(previous or kind, config)
+        self.restored.version = self.continued.version
+        self._which = "restored" if previous is None else "as the new version"
 
     @property
     def index(self) -> int:
@@ -310,7 +320,9 @@ class MachineTwins:
                 answers.append(harness.command(session, operation, *args))
             except CommandError as error:
                 answers.append(type(error))
-        assert answers[0] == answers[1], f"restored, {operation}{args} answers {answers[0]}"
+        # By code: two versions of a module each have their own classes of errors.
+        one, other = (getattr(answer, "code", answer) for answer in answers)
+        assert one == other, f"{self._which}, {operation}{args} answers {answers[0]}"
         return answers[1]
 
     def query(self, session: int, operation: Any, *args: Any) -> Any:
@@ -346,9 +358,12 @@ class MachineTwins:
 
     def take(self) -> list[Event]:
         """Return the events of both since the last time, and compare all that they are."""
-        assert self.restored.digest() == self.continued.digest(), "restored, it is another one"
-        events = self.continued.take()
-        assert self.restored.take() == events, "restored, it tells something else"
+        restored, continued, which = self.restored, self.continued, self._which
+        assert restored.digest() == continued.digest(), f"{which}, it is another one"
+        stored = restored.machine.stored_bytes
+        assert stored == continued.machine.stored_bytes, f"{which}, it counts {stored} bytes"
+        events = continued.take()
+        assert restored.take() == events, f"{which}, it tells something else"
         return events
 
 
@@ -359,6 +374,7 @@ def check_machine(
     *,
     steps: int = 500,
     seed: int = 0,
+    previous: type[Machine] | None = None,
     twins: type[MachineTwins] = MachineTwins,
 ) -> str:
     """Take a machine through a random history, and compare it with one that is restored on the way.
@@ -366,9 +382,11 @@ def check_machine(
     `operations(random, number)` returns commands with their arguments, of which one is done next;
     `number` is one that a command has answered lately, such as a token. Returns a digest of all
     that it has answered and told: the same under any PYTHONHASHSEED, unless it looks at the order
-    of a set.
+    of a set. With `previous`, an earlier version of the machine, it must do what that one does for
+    as long as the new version is not in force.
     """
-    random, both, digest = Random(seed), twins(kind, config), sha256()
+    random, both, digest = Random(seed), twins(kind, config, previous), sha256()
+    fitted: dict[str, bool] = {}
     numbers, sessions, story = [0], [1, 2, 3], list[str]()
     try:
         for _ in range(steps):
@@ -394,13 +412,35 @@ def check_machine(
                 story.append(f"session {session}: {name} {args}")
                 answer = both.command(session, name, *args)
                 story[-1] += f" -> {answer}"
+                fitted[name] = fitted.get(name) or _fits(both.continued.machine, name, args)
                 numbers = [*numbers[-20:], *(each for each in _flat(answer) if type(each) is int)]
             told = [[one.session, one.kind, one.payload] for one in both.take()]
             digest.update(pack([story[-1], told]))
+            _check_idle(both.restored)
+        never = sorted(name for name, fits in fitted.items() if not fits)
+        assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
     except Exception as error:
         error.add_note("\n".join([f"The last steps under seed {seed}:", *story[-20:]]))
         raise
     return digest.hexdigest()
+
+
+def _fits(machine: Machine, name: str, args: list[Any]) -> bool:
+    try:
+        machine.commands[name].check(unpack(pack(args)))
+    except CommandError:
+        return False
+    return True
+
+
+def _check_idle(harness: MachineHarness) -> None:
+    """Servers forget a machine that is idle, so it must be like a new one."""
+    machine = harness.machine
+    if machine.idle() and not machine.stays_until:  # else its numbers follow the log's
+        state = machine.snapshot()
+        assert pack(state) == pack(harness.kind(harness.config).snapshot()), (
+            f"it says that it is idle (is_empty), so a server would forget this: {state}"
+        )
 
 
 def _flat(answer: Any) -> Iterable[Any]:

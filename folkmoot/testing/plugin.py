@@ -47,7 +47,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         f"folkmoot(seeds={SEEDS}, first=0, machines=[]): run a test of folkmoot_simulation under "
-        "so many seeds; give folkmoot_cluster machines of your own",
+        "so many seeds; give it, or folkmoot_cluster, machines of your own",
     )
 
 
@@ -67,13 +67,18 @@ def pytest_report_header(config: pytest.Config) -> str | None:
     return f"folkmoot: FOLKMOOT_URL={url} is left alone; for tests there is FOLKMOOT_TEST_URL"
 
 
+def _machines(item: pytest.Item) -> Any:
+    """Return the machines that the nearest marker names."""
+    marks = item.iter_markers("folkmoot")
+    return next((mark.kwargs["machines"] for mark in marks if "machines" in mark.kwargs), ())
+
+
 @pytest.fixture
 def folkmoot_cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
     """A cluster in memory, for this test alone. `folkmoot.open()` does not find it: pass it on."""
     import folkmoot
 
-    marks = request.node.iter_markers("folkmoot")
-    machines = next((mark.kwargs["machines"] for mark in marks if "machines" in mark.kwargs), ())
+    machines = _machines(request.node)
     if _is_async(request.node):
         yield folkmoot.open("memory://", machines=machines)  # started where the test runs
         return
@@ -136,6 +141,13 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Have the test run as its fixtures need it."""
     if not isinstance(item, pytest.Function):
         return
+    others = {"folkmoot_cluster", "folkmoot_simulation"}.intersection(item.fixturenames)
+    if "folkmoot_servers" in item.fixturenames and _machines(item) and not others:
+        pytest.fail(
+            "folkmoot_servers serves all tests, and has no machines of your own: write a fixture "
+            'around folkmoot.testing.three_servers(machines=["module:Class"])',
+            pytrace=False,
+        )
     if not _is_async(item):
         if "folkmoot_simulation" in item.fixturenames:
             pytest.fail("a test with folkmoot_simulation has to be `async def`", pytrace=False)
@@ -247,7 +259,7 @@ def _simulate(item: pytest.Function) -> None:
 
         _forget_output(item)
         try:
-            simulate(test, seed=seed)
+            simulate(test, seed=seed, machines=_machines(item))
         except BaseException as error:
             error.add_note(f"To run it alone: pytest {item.nodeid!r} --folkmoot-seed={seed}")
             raise

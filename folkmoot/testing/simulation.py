@@ -44,6 +44,7 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
+from folkmoot.core.state.machine import Machine
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
@@ -162,8 +163,11 @@ class Simulation:
     - `story` tells what was done to them, and when: it is printed with a test that fails.
     """
 
-    def __init__(self, seed: int, *, servers: int = 3) -> None:
+    def __init__(
+        self, seed: int, *, servers: int = 3, machines: Sequence[type[Machine]] = ()
+    ) -> None:
         self.seed = seed
+        self._machines = machines
         self.random = Random(seed)
         """For the test's own choices, so that the seed decides these as well."""
         self.story: list[str] = []
@@ -480,6 +484,7 @@ class Simulation:
         )
         node = Node(
             config,
+            machines=self._machines,
             transport=transport,
             files=self._files[node_id],
             clock=self._loop.time,

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.core.members import Members
+import attrs
+
+from tests.core.members import STORAGE, Members
 
 
-def small_cluster(*, count: int = 1) -> Members:
+def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:
     """A cluster with a few things, compacted, and a few entries behind that."""
-    world = Members(count)
+    world = Members(count, attrs.evolve(STORAGE, log_keep_bytes=1 << 20) if keeps_log else STORAGE)
     world.start()
     world.elect()
     world.open()

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from folkmoot.core.state.machine import Context, command
-from tests.core.shelf import Shelf
+from tests.core.shelf import Shelf, Tally
 
 
 class LackingShelf(Shelf):
@@ -44,3 +44,17 @@ class HeavyShelf(Shelf):
 
     def restore_item(self, context: Any, name: str, args: list[Any], ordinals: Any) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
+
+
+class BreakingShelf(LackingShelf):
+    """A new version that fails at what the old one took."""
+
+    def fail(self) -> None:
+        raise ValueError("not any more")
+
+
+class SpeechlessTally(Tally):
+    """Cannot say what its state is."""
+
+    def remainder(self) -> Any:
+        raise ValueError("no words")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
@@ -171,3 +172,10 @@ def test_what_is_to_be_typed_is_short_for_a_command_and_quoted_for_the_rest() ->
     assert command_line("d", 7, 3, "'add'") == "folkmoot log quarantine d 7 3 add"
     line = command_line("d", 7, 3, "on_deadline('a')")
     assert line == """folkmoot log quarantine d 7 3 'on_deadline('"'"'a'"'"')'"""
+
+
+def test_the_marks_belong_to_the_user_of_the_server(stopped: Stopped) -> None:
+    directory, owner = stopped.directories[1], os.geteuid() or 4242
+    os.chown(directory, owner, -1)
+    assert stopped.quarantine(1) == 0
+    assert (directory / NAME).stat().st_uid == owner

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import stat
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli import app, snapshot_restore
+from folkmoot.cli import app, snapshot_restore, snapshot_save
 from folkmoot.cli.exits import ExitCode
 from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.client_frames import encode_commands
@@ -388,3 +389,42 @@ def test_the_directory_of_a_program_is_restored_for_it(tmp_path: Path) -> None:
     assert app.run(["snapshot", "restore", str(path), *where]) == 0
     assert app.run(["snapshot", "restore", str(path), *where, "--member", MEMBER]) == ExitCode.USAGE
     assert anyio.run(count, after) == 2
+
+
+def test_a_resource_whose_machine_cannot_tell_its_state_is_left_out(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    world = small_cluster()
+    world.do([["tally", "tally", 1, {}], "put", ["late", 3]])
+    directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
+    machines = (*MACHINES[:2], "--machine", "tests.cli.failing_shelf:SpeechlessTally")
+    assert app.run(["snapshot", "save", str(path), "--data", str(directory), *machines]) == 0
+    assert "tally 'tally' (resource" in capsys.readouterr().err
+    assert restore(path, tmp_path / "new", *MACHINES[:2]) == 0
+
+
+def test_damage_in_the_log_before_the_snapshot_stops_no_rescue(tmp_path: Path) -> None:
+    world = small_cluster(keeps_log=True)
+    directory = write_directory(tmp_path / "node-1", world)
+    first = min((directory / "log").iterdir())
+    first.write_bytes(first.read_bytes()[:-1])
+    assert app.run(["log", "verify", str(directory)]) != 0
+    assert save(directory.parent / "backup", directory) == 0
+
+
+def test_what_is_plain_stays_on_a_disk_of_its_own(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Path, "is_mount", lambda path: path == directory)
+    assert snapshot_save._on_its_disk(directory).parent == directory
+
+
+def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Path) -> None:
+    link, owner = directory.with_name("link"), os.geteuid() or 4242
+    link.symlink_to(directory)
+    os.chown(directory, owner, -1)
+    how = ["--force-new-cluster", "--yes", "--address", MEMBER.removeprefix("1="), *MACHINES]
+    assert app.run(["recover", str(link), *how]) == 0
+    assert link.is_symlink()
+    assert directory.with_name("node-1.before-1").is_dir()
+    assert {one.stat().st_uid for one in (directory, *directory.rglob("*"))} == {owner}

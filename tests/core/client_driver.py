@@ -45,6 +45,8 @@ class Driver:
         self, config: ClientConfig | None = None, addresses: tuple[str, ...] = ("a:1",)
     ) -> None:
         self.now = 100.0
+        self.members: dict[str, Any] = {"members": list(addresses)}
+        """What servers tell by default: that all given addresses are their members'."""
         secrets = iter(range(1, 256))
         self.core = SessionClient(
             addresses,
@@ -143,8 +145,9 @@ class Driver:
         """The attempt succeeds, and the server says WELCOME."""
         self.connected()
         self.turn()
+        told = self.members | (limits or {})
         self.receive(
-            FrameType.WELCOME, PROTOCOL_VERSION, cluster, node, leader, leader_address, limits or {}
+            FrameType.WELCOME, PROTOCOL_VERSION, cluster, node, leader, leader_address, told
         )
 
     def connected(self) -> None:
@@ -180,7 +183,7 @@ class Driver:
         self.core.connected(self.core.connector.trial.number, self.now)
         self.turn()
         self.trial_receives(
-            FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, node, leader, leader_address, {}
+            FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, node, leader, leader_address, self.members
         )
 
     def trial_serves(self) -> None:

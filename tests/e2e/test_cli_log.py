@@ -98,3 +98,11 @@ def test_what_is_wrong_with_the_question_is_told_once(tmp_path: Path) -> None:
     assert found.returncode == ExitCode.USAGE
     assert found.stderr.count("is no data directory") == 1
     assert found.stdout == ""
+
+
+def test_a_resource_that_breaks_with_these_machines_is_named(tmp_path: Path) -> None:
+    world = small_cluster()
+    world.do([SHELF, "put", ["poison", 1]])
+    directory = write_directory(tmp_path / "node-1", world)
+    found = check(directory, "tests.cli.failing_shelf:BreakingShelf")
+    assert "with these machines 'shelf' is broken" in found.stderr

@@ -323,3 +323,28 @@ async def test_a_watch_goes_on_in_a_new_session_with_the_present_leader() -> Non
             assert isinstance(change, Resync)
             assert change.snapshot is not None
             assert change.snapshot.token == term.token
+
+
+async def test_who_resigns_from_another_task_leads_until_its_body_has_ended() -> None:
+    async with rig() as cluster:
+        a, b = await cluster.client("a"), await cluster.client("b")
+        cleaned_up = anyio.Event()
+
+        async def lead() -> None:
+            with pytest.raises(LeadershipLost, match="resigned"):
+                async with election(a).lead(value="a"):
+                    try:
+                        await anyio.sleep_forever()
+                    finally:
+                        with anyio.CancelScope(shield=True):
+                            await cleaned_up.wait()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(lead)
+            await cluster.settle()
+            tasks.start_soon(lambda: election(b).acquire(value="b"))
+            await cluster.settle()
+            assert await election(a).resign() == 1
+            meanwhile = await names(b)
+            cleaned_up.set()
+        assert (meanwhile, await names(b)) == (("a", ["b"]), ("b", []))

@@ -163,13 +163,13 @@ class SemaphoreAgainstLists(HeldAgainstLists):
     """Its size can change, and all that is free be taken."""
 
     def make(self) -> Twins:
-        self.size = self.first_size = 3
+        self.size, self.is_resized = 3, False
         return super().make()
 
     @rule(who=SESSIONS, permits=st.integers(0, 4))
     def resize(self, who: int, permits: int) -> None:
         assert self.held.command(self.alive[who], "resize", permits) == self.size
-        self.size = permits
+        self.size, self.is_resized = permits, True
         for one in [one for one in self.queue if one[2] > permits]:
             self.queue.remove(one)
             payload = [one[1], 0, "resized"]
@@ -191,7 +191,7 @@ class SemaphoreAgainstLists(HeldAgainstLists):
 
     @invariant()
     def idle_is_when_nothing_is_there(self) -> None:
-        busy = self.holders or self.queue or self.size != self.first_size
+        busy = self.holders or self.queue or self.is_resized
         assert self.held.machine.idle() is not bool(busy)
 
 

@@ -341,12 +341,17 @@ async def test_parents_of_a_node_have_no_value(cluster: Any) -> None:
     assert await tree.set("/a/b", 2, if_version=entry.version)
 
 
-def test_a_member_whose_name_was_taken_comes_back_when_it_is_free() -> None:
+def test_a_member_whose_name_was_taken_comes_back_when_it_is_free(caplog: Any) -> None:
     """It lost its session, and another one was quicker."""
 
     async def first() -> dict[str, Any]:
-        async with folkmoot.open() as cluster, cluster.group("g").join("first", name="me"):
-            await anyio.sleep(60)
+        async with folkmoot.open() as cluster, cluster.group("g").join("first", name="me") as me:
+            assert await me.share("aab") == ["a", "b"]
+            await anyio.sleep(20)
+            assert await cluster.group("g").members() == {"me": "second"}
+            assert (me.is_listed, await me.share("ab")) == (False, [])
+            await anyio.sleep(40)
+            assert (me.is_listed, await me.share("ab")) == (True, ["a", "b"])
             return await cluster.group("g").members()
 
     async def second() -> None:
@@ -364,6 +369,7 @@ def test_a_member_whose_name_was_taken_comes_back_when_it_is_free() -> None:
         return await process
 
     assert simulate(main) == {"me": "first"}
+    assert caplog.text.count("'me' has lost its session and cannot join group 'g' again") == 1
 
 
 def test_a_worker_that_was_killed_has_its_name_again() -> None:
@@ -433,3 +439,44 @@ def test_locks_in_an_outage_are_refused_like_one() -> None:
         await process
 
     simulate(main)
+
+
+@simulated
+async def test_a_member_is_listed_until_it_leaves_or_its_group_is_deleted(cluster: Any) -> None:
+    async with cluster.group("g").join(1) as stays:
+        async with cluster.group("g").join(2) as leaves:
+            assert leaves.is_listed
+        assert (stays.is_listed, leaves.is_listed) == (True, False)
+        await cluster.delete("g")
+        assert not stays.is_listed
+
+
+def test_who_lost_its_session_while_leaving_is_not_told_that_all_have_left() -> None:
+    async def slow() -> None:
+        async with folkmoot.open() as cluster, cluster.double_barrier("b", parties=2):
+            await anyio.sleep(60)
+
+    async def main(simulation: Simulation) -> None:
+        async def quick() -> None:
+            async with folkmoot.open() as cluster:
+                barrier = cluster.double_barrier("b", parties=2)
+                await barrier.enter()
+                simulation.expire_session("quick")
+                with pytest.raises(folkmoot.OutcomeUnknown):
+                    await barrier.leave()
+                with pytest.raises(folkmoot.NotHeld, match="was lost"):
+                    await barrier.leave()
+
+        simulation.start(slow)
+        await simulation.start(quick, name="quick")
+
+    simulate(main, seed=1)
+
+
+@simulated
+async def test_a_leave_that_a_transaction_refuses_has_not_left(cluster: Any) -> None:
+    barrier = cluster.double_barrier("b", parties=1)
+    with pytest.raises(folkmoot.UsageError):
+        async with barrier, cluster.transaction() as together:
+            together.do(barrier.leave)
+    assert (await barrier.describe()).inside == 0

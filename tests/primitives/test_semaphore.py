@@ -24,6 +24,8 @@ from folkmoot.primitives._held import Freed, Taken
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.map import Map
 from folkmoot.primitives.semaphore import Semaphore
+from folkmoot.primitives.semaphore_machine import SemaphoreMachine
+from tests.primitives.harness import Harness, Twins
 from tests.primitives.rig import kept, rig
 
 pytestmark = pytest.mark.anyio
@@ -193,3 +195,23 @@ async def test_what_is_wrong_is_refused() -> None:
             grant.check()
         with pytest.raises(NotHeld):
             await mine.keep(grant, 1)
+
+
+def test_a_size_that_was_set_is_kept_even_if_it_is_the_one_that_it_was_made_with() -> None:
+    """Reproduces an operator's `resize(1)`, after which the next worker made it anew with 3."""
+    harness = Harness(SemaphoreMachine)
+    harness.command(1, SemaphoreMachine.resize, 1)
+    harness.restart()
+    assert not harness.machine.idle()
+
+
+def test_what_was_taken_over_is_given_back_in_the_same_order_after_a_restore() -> None:
+    both = Twins(SemaphoreMachine, {"permits": 4})
+    for request, permits in enumerate((1, 2, 1), 1):
+        both.command(1, SemaphoreMachine.acquire, request, None, permits)
+    both.command(3, "subscribe", "prefix", "")
+    both.hand_over(1, 2)
+    both.command(2, SemaphoreMachine.acquire, 1, None, 1)
+    both.restart()
+    both.command(2, SemaphoreMachine.acquire, 2, None, 3)
+    assert both.take()

@@ -18,7 +18,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("withdraw", [request]),
         ("release", [number]),
         ("extend", [number, 9]),
-        ("resign", random.choice([[], [number]])),
+        ("resign", random.choice([[], [number], [None, True], [number, True]])),
         ("proclaim", [number, value]),
         *[(name, [number]) for name in ("promote", "transfer", "evict")],
         *SUBSCRIBE,

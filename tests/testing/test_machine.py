@@ -1,17 +1,21 @@
 """The harness for machines says what is wrong with one."""
 
 import os
+import runpy
 import subprocess
 import sys
+from collections.abc import Mapping
+from pathlib import Path
 from random import Random
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
 import folkmoot
+import folkmoot.sync
 from folkmoot import kit
 from folkmoot.core.state.answers import BadAnswer
-from folkmoot.testing import MachineHarness, check_machine
+from folkmoot.testing import MachineHarness, check_machine, simulate
 
 pytestmark = pytest.mark.anyio
 
@@ -215,3 +219,107 @@ def test_the_order_of_a_set_shows_in_the_digest() -> None:
 def test_a_query_changes_nothing() -> None:
     with pytest.raises(AssertionError, match=r"query names.* changed the state"):
         MachineHarness(Curious).query(1, Curious.names)
+
+
+class Overlooking(Shelf):
+    def idle(self) -> bool:
+        return "a" not in self.values
+
+
+def test_a_machine_that_would_be_forgotten_with_its_data_is_found() -> None:
+    with pytest.raises(AssertionError, match="a server would forget this"):
+        check_machine(Overlooking, operations)
+
+
+def test_a_history_whose_arguments_never_fit_is_no_test() -> None:
+    with pytest.raises(AssertionError, match=r"arguments of \['put'\] have never fitted"):
+        check_machine(Shelf, lambda *_: [("put", ["a"]), ("drop", ["a"])])
+
+
+class Numbered(kit.CommandError):
+    code = 1001  # type: ignore[assignment]
+
+
+class Refusing(Shelf):
+    @kit.command
+    def refuse(self, context: kit.Context) -> None:
+        raise Numbered("no")
+
+
+def test_the_code_of_an_error_is_a_text() -> None:
+    with pytest.raises(AssertionError, match="the code of Numbered is no text"):
+        MachineHarness(Refusing).command(1, Refusing.refuse)
+
+
+class Doubling(Shelf):
+    type_version = 2
+    since = 2
+
+    @kit.command
+    def put(self, context: kit.Context, name: str, value: int) -> int:
+        return super().put(context, name, value * (2 if context.version >= self.since else 1))
+
+
+class DoublingTooEarly(Doubling):
+    since = 1
+
+
+class CountingTooEarly(Doubling):
+    @property
+    def stored_bytes(self) -> int:
+        return len(self.values)
+
+
+class ReshapedTooEarly(Doubling):
+    def snapshot(self) -> Any:
+        return [super().snapshot()]
+
+
+def test_a_new_version_does_what_the_old_one_did_until_it_is_in_force() -> None:
+    check_machine(Doubling, operations, previous=Shelf)
+    for kind in DoublingTooEarly, CountingTooEarly, ReshapedTooEarly:
+        with pytest.raises(AssertionError, match="as the new version, it"):
+            check_machine(kind, operations, previous=Shelf)
+
+
+def test_a_machine_of_ones_own_can_be_simulated() -> None:
+    async def main(_: object) -> Any:
+        async with folkmoot.open() as cluster:
+            return await cluster.resource(Shelf, "s").command(Shelf.put, "a", 1)
+
+    assert simulate(main, machines=[Shelf]) > 0
+
+
+@pytest.mark.folkmoot(seeds=1, machines=[Shelf])
+async def test_and_the_marker_names_it(folkmoot_simulation: object) -> None:
+    async with folkmoot.open() as cluster:
+        assert await cluster.resource(Shelf, "s").command(Shelf.put, "a", 1)
+
+
+def test_a_proxy_says_that_it_is_not_for_threads() -> None:
+    with folkmoot.sync.open("memory://", machines=[Shelf]) as cluster:
+        resource: Any = cluster.resource(Shelf, "s")
+        with pytest.raises(folkmoot.UsageError, match="needs a resource of an asynchronous"):
+            kit.Proxy(resource)
+
+
+class Sized(Shelf):
+    configuration: ClassVar[Mapping[str, Any]] = {"size": int}
+
+    def __init__(self, config: Any) -> None:
+        super().__init__(config)
+        self.size = config["size"]
+
+
+async def test_a_setting_that_was_left_out_is_named() -> None:
+    async with folkmoot.open("memory://", machines=[Sized]) as cluster:
+        with pytest.raises(folkmoot.BadCommand, match="these settings were not given: size"):
+            await cluster.resource(Sized, "s").command(Sized.put, "a", 1)
+
+
+def test_the_example_keeps_the_contract() -> None:
+    bucket = runpy.run_path(str(Path(__file__).parents[2] / "examples/own_machine.py"))
+    config = {"per_second": 100, "burst": 3}
+    check_machine(
+        bucket["TokenBucket"], lambda random, _: [("take", [random.randrange(5)])], config
+    )

@@ -162,7 +162,7 @@ class Client:
         """Start to connect. Does not wait for the network."""
         if self._was_entered:
             raise UsageError("a client is entered once: make another one")
-        if self._transport is None or not self.core.connector.addresses.known:
+        if self._transport is None or not self.core.connector.addresses.cluster.given:
             raise UsageError("a client needs a transport and at least one address")
         self._was_entered = True
         self._home.enter()

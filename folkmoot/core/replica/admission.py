@@ -189,7 +189,10 @@ def _judge_together(directory: Directory, operations: list[Any]) -> None:
         resource = directory.resources.get(reference) if type(reference) is int else None
         type_name = reference[1] if type(reference) is list else resource and resource.type_name
         if type_name and not directory.types.can_be_tried(type_name):
-            raise BadCommand(f"{name!r} of a {type_name} is not done together with others")
+            raise BadCommand(
+                f"{name!r} of a {type_name} is not done together with others: the class of its "
+                "machine does not itself say `can_be_tried = True`"
+            )
 
 
 def _check_made(

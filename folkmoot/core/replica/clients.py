@@ -190,6 +190,8 @@ class Clients:
             replica.gatekeeper.identify(connection, told.get("token") if type(told) is dict else 0)
         succeeds = replica.standing.succeeds  # their clients go on here, with a new session
         if cluster_id not in (b"", replica.cluster_id, *succeeds):
+            if not replica.cluster_id:  # it may yet turn out to be the client's
+                raise Unavailable("this server's cluster has not begun yet")
             raise OtherCluster(
                 f"the client belongs to cluster {cluster_id.hex()}, "
                 f"this server to {replica.cluster_id.hex()}"

@@ -28,10 +28,11 @@ from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
 from folkmoot.core.snapshot_data import RecordKind
-from folkmoot.core.state.fault_votes import Reports
+from folkmoot.core.state.fault_votes import Reports, encode_findings
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
 
 
@@ -105,15 +106,28 @@ class Replay:
         """Make the snapshot speak for the state; yields how many bytes are written."""
         if self.state.index == self._store.compaction.index:
             return
-        self._store.roll()
-        freeze = self.state.freeze()
-        while not freeze.step(SLICE_BYTES):
-            yield 0
+        freeze = yield from self._freeze()
+        if freeze.failed:
+            # As a server does: one more entry tries those machines, and breaks those that fail.
+            self.state.give_up_freeze()
+            store, unsaved = self._store, [one.resource_id for one in freeze.failed]
+            entry = encode_findings(store.identity.node_id, [], unsaved)
+            batch = encode_batch(store.last_term, store.last_index + 1, self.state.time, [entry])
+            store.write([Write(store.sync() + 1, batches=[batch])])
+            yield from (0 for _ in self.apply())
+            freeze = yield from self._freeze()
         frozen = freeze.result()
         frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self._members)
         compaction = self._store.compact([frozen])
         yield from compaction.steps()
         self._store.install(compaction)
+
+    def _freeze(self) -> Generator[int, None, Freeze]:
+        self._store.roll()
+        freeze = self.state.freeze()
+        while not freeze.step(SLICE_BYTES):
+            yield 0
+        return freeze
 
 
 def cut_before(store: LogStore, index: int) -> None:

@@ -136,11 +136,6 @@ class Addresses:
         self._leader_at = 0.0
         """When to go to the leader: with the others, but not all at once."""
 
-    @property
-    def known(self) -> list[str]:
-        """The addresses that were given."""
-        return self.cluster.given
-
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
         if not self._round:
@@ -165,7 +160,7 @@ class Addresses:
             return NEVER
         return max(self._leader_at, self._avoided.get(leader, (0.0, 0.0))[0])
 
-    def to_check(self, address: str) -> Peer:
+    def for_check(self, address: str) -> Peer:
         """Begin an attempt that only asks to which cluster an address belongs."""
         peer = self._begin(address)
         peer.is_check = True
@@ -188,6 +183,15 @@ class Addresses:
         least_s = max(_PATIENCE_S, queue_s)
         doublings = min(self._rounds + self._unanswered, 16)
         return min(least_s * (1 << doublings), max(self._config.connect_timeout_s, queue_s))
+
+    def patience_with(self, trial: Peer) -> float:
+        """The same for a second connection. The session waits for the first checks, so those get
+        the least; later ones must not miss a slow server.
+        """
+        if not trial.is_check:
+            return self.patience_s
+        longest_s = max(self._config.connect_timeout_s, _PATIENCE_S)
+        return longest_s if self.cluster.is_checked else _PATIENCE_S
 
     def welcomed(
         self,
@@ -212,16 +216,19 @@ class Addresses:
         peer.node_id, peer.limits = node_id, limits
         sessions = limits.get("sessions", 0)
         self._sessions = sessions if type(sessions) is int else 0
-        self.cluster.names_members |= "members" in limits
         self.told_members(peer, limits.get("members", []))
         self.told_leader(peer, now, leader_id, leader_address)
 
     def ready(self, peer: Peer, now: float) -> None:
         """A connection carries the session: a leader there is avoided no more."""
         self._denied.clear()
+        self.cluster.served()
         peer.ready_at = now
         self._unanswered = 0
-        self._served = {peer.address, *self._served.intersection([*self.known, *self._told])}
+        self._served = {
+            peer.address,
+            *self._served.intersection([*self.cluster.given, *self._told]),
+        }
         self.causes.pop(peer.address, None)
         self._avoided.pop(peer.leads, None)
         peer.leads = 0
@@ -274,7 +281,9 @@ class Addresses:
 
     def why_to_end(self) -> FolkmootError | None:
         """Say why this client cannot go on, whatever it tries; None if it can."""
-        if self._denied and 2 * len(self._denied.keys() & set(self.known)) > len(self.known):
+        if self._denied and 2 * len(self._denied.keys() & set(self.cluster.given)) > len(
+            self.cluster.given
+        ):
             return PermissionDenied(next(iter(self._denied.values())))  # one alone may be behind
         return self.cluster.why_to_end()
 
@@ -286,7 +295,7 @@ class Addresses:
     def describe(self) -> str:
         """Where the client has tried to connect, and what became of it."""
         tried = [f"{address} ({cause})" for address, cause in self.causes.items()]
-        tried += [address for address in self.known if address not in self.causes]
+        tried += [address for address in self.cluster.given if address not in self.causes]
         return "addresses: " + ", ".join(tried)
 
     def told_members(self, peer: Peer, others: object) -> None:
@@ -295,7 +304,7 @@ class Addresses:
             raise RemoteProtocolError(f"{peer.address} tells members that are no list of addresses")
         self.cluster.members = [peer.address, *others[:_TOLD_MAX]]
         for told in (peer.address, *others):
-            is_new = told not in self.known and told not in self._told
+            is_new = told not in self.cluster.given and told not in self._told
             if is_new and 0 < len(told) <= _ADDRESS_CHARACTERS_MAX:
                 self._told.append(told)
         del self._told[:-_TOLD_MAX]
@@ -303,8 +312,8 @@ class Addresses:
     def _new_round(self, last: str) -> None:
         """Shuffle the addresses; attempts pop from the end, that of `last` comes last."""
         served = [address for address in self.cluster.members if address in self._served]
-        gone = [address for address in self.known if served and self._is_gone(address)]
-        first = [address for address in (*self.known, *served) if address not in gone]
+        gone = [address for address in self.cluster.given if served and self._is_gone(address)]
+        first = [address for address in (*self.cluster.given, *served) if address not in gone]
         rest = [address for address in (*self._told, *gone) if address not in first]
         left = [address for address in self._told_left if address != last and address in rest]
         left = left or self._shuffled(rest, last)

@@ -156,10 +156,11 @@ class Connector:
         elif frame_type == FrameType.READ_RESULTS and fields[0] == QUESTION and not fields[3]:
             self._move(now)
         elif frame_type == FrameType.WELCOME:
+            met = self.addresses.cluster.met
             self.addresses.welcomed(trial, now, *fields)
             if trial.is_check:
                 self._cancel_trial("it belongs to this cluster")
-            elif not self.is_greeted:
+            elif not self.is_greeted or self._has_left(met):
                 self._move(now)
             elif trial.leads and trial.leader_id != trial.node_id:
                 self.drop(trial.number, "it does not lead", now)
@@ -189,7 +190,7 @@ class Connector:
         `may_move`: the session can go to the leader now without loss.
         """
         if self.trial is not None and now >= self._trial_until:
-            reason = f"no answer within {self.addresses.patience_s:g} s"
+            reason = f"no answer within {self.addresses.patience_with(self.trial):g} s"
             self.drop(self.trial.number, reason, now)
         if now >= self.doubt.due_at:
             self._look(now)
@@ -244,6 +245,12 @@ class Connector:
         """Whether a connection is the trial."""
         return self.trial is not None and self.trial.number == number
 
+    def _has_left(self, met: bytes) -> bool:
+        """Whether a client that was never served has gone over to another cluster than that. The
+        present server must then be left at once, or it could still give it a session.
+        """
+        return not self.addresses.cluster.id and self.addresses.cluster.met != met
+
     def _peer(self, number: int) -> Peer | None:
         if number == self.number:
             return self.present
@@ -257,7 +264,7 @@ class Connector:
         if present is None or self.doubt.is_certain:
             return self.addresses.next_at
         may_check = self.is_waiting or present.ready_at is not None
-        check_at = self.addresses.cluster.next_check.at if may_check else NEVER
+        check_at = self.addresses.cluster.next_round.at if may_check else NEVER
         if may_move and present.leader_id != present.node_id:
             return min(check_at, self.addresses.leader_at(present))
         return check_at
@@ -267,16 +274,15 @@ class Connector:
         present, addresses = self.present, self.addresses
         if present is None or self.doubt.is_certain:
             peer = addresses.next()
-        elif unchecked := addresses.cluster.to_check(now):
-            peer = addresses.to_check(unchecked)
-        elif self.is_waiting:
-            self._settle(now)
-            self._begin(now)
-            return
-        elif self._attempt_at(may_move=may_move) <= now:
+        elif now < addresses.cluster.next_round.at:
             peer = addresses.to_leader(present)
+        elif unchecked := addresses.cluster.to_check:
+            peer = addresses.for_check(unchecked[0])
         else:
-            return
+            self._checked(now)
+            if self._attempt_at(may_move=may_move) > now:
+                return
+            peer = addresses.to_leader(present)
         if present is None:
             self._sit(peer)
             self._settle(now)
@@ -285,10 +291,17 @@ class Connector:
             self._step(peer, now)
         self.effects.connect.append((peer.number, peer.address))
 
+    def _checked(self, now: float) -> None:
+        """A round of checks is over: open the session, if it has waited for that."""
+        self.addresses.cluster.end_round(now)
+        if self.is_waiting:
+            self._settle(now)
+            self._begin(now)
+
     def _step(self, peer: Peer, now: float) -> None:
         """A server has come a step further; for the next it has time again."""
         if peer is self.trial:
-            self._trial_until = now + self.addresses.patience_s
+            self._trial_until = now + self.addresses.patience_with(peer)
         else:
             self._settle(now)
 
@@ -325,7 +338,7 @@ class Connector:
         self._session.left()
         self._session.suspend(reason)
         if trial is not None:
-            trial.is_check = False
+            trial.is_check = False  # no other cluster is known to answer at the same time
             self._settle(now)
             if self.is_greeted:
                 self._begin(now)
@@ -346,7 +359,10 @@ class Connector:
     def _begin(self, now: float) -> None:
         """Have the present server carry the session, once the addresses are checked."""
         cluster = self.addresses.cluster
-        self.is_waiting = not cluster.is_checked and bool(cluster.to_check(now))
+        is_unchecked = bool(cluster.met) and not cluster.is_checked
+        if is_unchecked and not cluster.to_check:
+            cluster.end_round(now)
+        self.is_waiting = is_unchecked and not cluster.is_checked
         if self.is_waiting:
             self.doubt.shown(now, owes=False)
             return

@@ -2,14 +2,16 @@
 
 Pure: no I/O, no clock, no randomness. Driven by `addresses.py` and `connector.py`.
 
-A client belongs to the first cluster that welcomes it at an address that it was given. That may be
-the wrong one: an address has a typing error, or was a dead member's and is another cluster's by
-now. Each program would then work with the cluster that happens to answer first, and two could hold
-one lock. So the given addresses that the cluster does not name as its members' are CHECKED: the
-server there is asked to which cluster it belongs. If it is another, the client ends.
+A client belongs to the first cluster that serves it. That could be the wrong one: an address has a
+typing error, or was a dead member's and is another cluster's by now. Each program would then work
+with the cluster that happens to answer first, and two could hold one lock.
 
-The session is opened after the first round of checks. Addresses at which nobody answered are
-checked again later, ever more seldom.
+So the given addresses that the cluster does not name as its members' are CHECKED: the server there
+is asked to which cluster it belongs. If it is another, the client ends. The session is opened after
+the first round of checks. Addresses at which nobody answered are checked again, ever more seldom.
+
+Until the client is served, a given address may lead it to another cluster than the one it has met:
+that may have been the rest of a dead one. The checks then begin anew.
 """
 
 from __future__ import annotations
@@ -24,18 +26,20 @@ from folkmoot.core.reminder import Reminder
 class OwnCluster:
     """The cluster of one client, and what is known about the addresses that it was given.
 
-    - `id` is empty until a cluster has welcomed the client. Then it changes only where that cluster
+    - `id` is empty until a cluster has served the client. Then it changes only where that cluster
       lost its majority, and goes on as another one.
     """
 
     def __init__(self, given: Sequence[str]) -> None:
         self.given = list(dict.fromkeys(given))
         self.id = b""
+        self.met = b""
+        """The cluster that has welcomed the client last. The same as `id`, once there is one."""
         self.members: Sequence[str] = ()
         """Where they are, as a server has said last."""
-        self.names_members = False
-        """Servers of 0.1.0 do not, and with them nothing is checked."""
-        self.next_check = Reminder(-math.inf)
+        self.is_checked = False
+        """Whether the first round of checks is over."""
+        self.next_round = Reminder(-math.inf)
         self._ours: set[str] = set()
         """Given addresses at which this cluster has answered."""
         self._foreign: set[str] = set()
@@ -45,38 +49,45 @@ class OwnCluster:
         self._stranger = ""
         """The address that has shown that the list mixes two clusters."""
 
-    @property
-    def is_checked(self) -> bool:
-        """Whether the first round of checks is over."""
-        return self.next_check.at > -math.inf
-
     def welcomed(
         self, address: str, cluster_id: bytes, succeeds: Sequence[bytes], *, is_check: bool
     ) -> None:
-        """A server names its cluster. Raises RemoteProtocolError if that is not this one."""
+        """A server names its cluster. Raises RemoteProtocolError if the client is not to use it."""
         if not cluster_id:
-            if self.id:
+            if self.met:
                 raise RemoteProtocolError(f"{address} belongs to a cluster that has not begun yet")
             return
-        if not self.id and address not in self.given:
+        if self.met and self.met in succeeds:
+            if is_check:  # while the old one serves, so somebody has begun a new one too early
+                raise RemoteProtocolError(f"{address} belongs to the cluster that comes next")
+            self.id, self.met = self.id and cluster_id, cluster_id
+            self._foreign.clear()
+        elif cluster_id != self.met:
+            self._meet(address, cluster_id, is_check=is_check)
+        if address in self.given:
+            self._foreign.discard(address)
+            self._ours.add(address)
+
+    def _meet(self, address: str, cluster_id: bytes, *, is_check: bool) -> None:
+        """Go over to a cluster that is new to the client, or raise OtherCluster."""
+        if not self.met and address not in self.given:
             raise OtherCluster(
                 f"{address} was named by a server whose cluster has not begun, and may be of "
                 "another one: give the addresses of all members"
             )
-        if self.id in succeeds:
-            if is_check:  # while the old one serves, so somebody has begun a new one too early
-                raise RemoteProtocolError(f"{address} belongs to the cluster that comes next")
-            self._foreign.clear()
-        elif self.id not in (b"", cluster_id):
+        if self.id or is_check or address not in self.given:
             self.refused(address, is_check=is_check)
             raise OtherCluster(
                 f"{address} belongs to cluster {cluster_id.hex()}, this client to "
-                f"{self.id.hex()}: the list of addresses mixes clusters"
+                f"{self.met.hex()}: the list of addresses mixes clusters"
             )
-        self.id = cluster_id
-        if address in self.given:
-            self._foreign.discard(address)
-            self._ours.add(address)
+        self.met, self.is_checked, self.next_round = cluster_id, False, Reminder(-math.inf)
+        self._ours.clear()
+        self._silent.clear()
+
+    def served(self) -> None:
+        """The cluster that was met last has given the client a session."""
+        self.id = self.met
 
     def refused(self, address: str, *, is_check: bool) -> None:
         """The server at an address belongs to another cluster."""
@@ -85,24 +96,23 @@ class OwnCluster:
             if is_check:
                 self._stranger = address
 
+    @property
+    def to_check(self) -> list[str]:
+        """The addresses that are still to be checked in this round."""
+        done = self._ours.union(self.members, self._silent)
+        return [address for address in self.given if address not in done]
+
     def check_failed(self, address: str) -> None:
         """Nobody has said to which cluster an address belongs."""
         self._silent.add(address)
 
-    def to_check(self, now: float) -> str:
-        """Return the address to check now; empty: none, and a round that was under way is over."""
-        if not self.id or now < self.next_check.at:
-            return ""
-        known = self._ours.union(self.members) if self.names_members else self.given
-        unknown = [address for address in self.given if address not in known]
-        for address in unknown:
-            if address not in self._silent:
-                return address
+    def end_round(self, now: float) -> None:
+        """All were checked. There is another round only if some address was silent."""
+        self.is_checked = True
         self._silent.clear()
-        self.next_check.is_due(now)
-        if not unknown:
-            self.next_check.at = math.inf
-        return ""
+        self.next_round.is_due(now)
+        if not self.to_check:
+            self.next_round.at = math.inf
 
     def why_to_end(self) -> OtherCluster | None:
         """Say why no attempt can help this client any more; None if one can."""

@@ -103,6 +103,8 @@ class CompactionPolicy:
         self._wanted = 0
         self._is_running = False
         self._is_rolling = False
+        self._cannot_roll = False
+        """The disk had no room for a new segment, less than TRIM_S ago."""
         self._handed: Frozen | None = None
         """What the storage was given last, without its content: it keeps that until it is done."""
         self._retry_at: float | None = None
@@ -138,8 +140,8 @@ class CompactionPolicy:
 
     @property
     def is_short_of_room(self) -> bool:
-        """Whether a full disk ended the last compaction, and the next has not begun."""
-        return self._retry_at is not None and not self.is_stopped
+        """Whether a full disk ended the last compaction, or keeps the next from beginning."""
+        return (self._retry_at is not None or self._cannot_roll) and not self.is_stopped
 
     @property
     def is_due(self) -> bool:
@@ -171,10 +173,10 @@ class CompactionPolicy:
     @property
     def _may_roll(self) -> bool:
         """A new segment is no help to a disk that is full, and could be its end."""
-        return not self._is_rolling and self._retry_at is None
+        return not (self._is_rolling or self._cannot_roll) and self._retry_at is None
 
-    def _rolled(self, _: None) -> None:
-        self._is_rolling = False
+    def _rolled(self, has_room: bool) -> None:
+        self._is_rolling, self._cannot_roll = False, not has_room
 
     @property
     def is_slicing(self) -> bool:
@@ -240,7 +242,7 @@ class CompactionPolicy:
             self._try_again(now)
         if now < self._trim_at:
             return
-        self._trim_at = now + TRIM_S
+        self._trim_at, self._cannot_roll = now + TRIM_S, False
         self._trim(now, is_low=low_bytes is not None, sending=sending)
         if low_bytes is not None or self._may_be_unclean:
             self._clean()
@@ -307,7 +309,8 @@ class CompactionPolicy:
         """When `tick` must be called even if nothing arrives."""
         if self.is_stopped:
             return math.inf
-        due = self._trim_at if self._raft.log.start_index < self.index else math.inf
+        looks = self._raft.log.start_index < self.index or self._cannot_roll
+        due = self._trim_at if looks else math.inf
         return due if self._retry_at is None else min(due, max(self._retry_at, now))
 
     # -- another server's snapshot ---------------------------------------------------------------

@@ -101,8 +101,8 @@ class StorePort(Protocol):
         """Pin the snapshot."""
         ...
 
-    def free_bytes(self) -> int:
-        """Bytes that are free on the disk."""
+    def spare_bytes(self) -> int:
+        """Bytes that are free on the disk beyond what the log may need; negative: it lacks some."""
         ...
 
 
@@ -131,13 +131,19 @@ class Adopt:
 
 @attrs.frozen
 class Roll:
-    """Seal the active segment, so that the log's end becomes a boundary."""
+    """Seal the active segment, so that the log's end becomes a boundary.
+
+    Answers False, and does nothing, where the disk has no room for that.
+    """
 
     exclusive: ClassVar[bool] = True
 
-    def run(self, store: StorePort) -> None:
+    def run(self, store: StorePort) -> bool:
         """Do it."""
-        store.roll()
+        has_room = store.spare_bytes() >= 0
+        if has_room:
+            store.roll()
+        return has_room
 
 
 @attrs.frozen
@@ -243,9 +249,12 @@ class BeginReceiving:
             incoming.begin(self.table)
         except StorageFull as error:
             return error
-        missing, free = incoming.missing_bytes, store.free_bytes()
-        if missing > free:
-            return StorageFull(f"{missing} bytes are missing of it, and {free} are free here")
+        missing, spare = incoming.missing_bytes, store.spare_bytes()
+        if missing > spare:  # its installation begins a new segment
+            return StorageFull(
+                f"{missing} bytes are missing of it, and {max(spare, 0)} are free here beside "
+                "what the log needs"
+            )
         return list(incoming.have)
 
 

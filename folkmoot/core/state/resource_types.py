@@ -102,7 +102,10 @@ class ResourceTypes:
             )
         if not 1 <= version <= kind.type_version:
             known = f"1 to {kind.type_version}"
-            text = f"version {version} of resource type {type_name!r}: the servers know {known}"
+            text = (
+                f"version {version} of resource type {type_name!r}: the server that was asked "
+                f"knows {known}; upgrade all servers before the programs"
+            )
             if version < 1:
                 raise BadCommand(text)
             raise UnknownType(text, f"version {version}, known are {known}")
@@ -139,6 +142,11 @@ class ResourceTypes:
             raise  # this process is to end
         except BaseException as error:
             text = f"configuration of a {type_name}: its machine raised {type(error).__name__}"
+            if type(error) is KeyError:
+                missing = [
+                    name for name in self.machines[type_name].configuration if name not in config
+                ]
+                text += f"; these settings were not given: {', '.join(missing)}" if missing else ""
             raise BadCommand(text) from error
 
 

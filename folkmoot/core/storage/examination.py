@@ -12,20 +12,26 @@ Who drives it: `folkmoot log`, step by step.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import attrs
 
-from folkmoot.core.errors import StorageError
+from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.log_write import HardState
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage import hard_state, manifest
-from folkmoot.core.storage.cipher import FORGED
+from folkmoot.core.storage import hard_state, known_faults, manifest
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import Slot
 from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest
-from folkmoot.core.storage.recovery import any_but_zero, highest_claim, walk
-from folkmoot.core.storage.segment import SUBDIR, Segment, first_index_of, segment_name
+from folkmoot.core.storage.recovery import NEWER, damage_in_tail, newer_segments, walk
+from folkmoot.core.storage.segment import (
+    HEADER_BYTES,
+    SUBDIR,
+    Segment,
+    first_index_of,
+    segment_name,
+)
 from folkmoot.core.storage.snapshot_file import file_name, read_items, read_records, verified_bytes
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 
@@ -117,6 +123,7 @@ def examine(files: Files) -> Iterator[Examination]:
     _check_term(seen)
     if found is not None:
         _check_links(seen, found)
+        _examine_rest(files, seen, found)
         seen.files = [ExaminedFile(entry) for entry in found.files]
         yield from _examine_snapshot(files, seen)
         _drop_replaced(files, seen)
@@ -217,23 +224,23 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
         if why or ends != (entry.end, entry.chain, entry.last_index):
             ended = f"it ends with index {segment.last_index}, MANIFEST says {entry}"
             seen.found(name, segment.end, why or ended)
-    elif why == FORGED:
-        seen.found(name, segment.end, why)
+    elif why and (damage := damage_in_tail(segment, data, why)):
+        seen.found(name, segment.end, damage)
     elif why:
-        _examine_tail(seen, name, segment, data, why)
-
-
-def _examine_tail(seen: Examination, name: str, segment: Segment, data: bytes, why: str) -> None:
-    """Judge what does not verify at the log's end, as recovery does."""
-    tail = data[segment.end :]
-    claim, at = highest_claim(tail, segment.tag)
-    if claim > segment.last_index:
-        later = f"the record at offset {segment.end + at} says that index {claim} was durable"
-        seen.found(name, segment.end, f"{why}, and {later}")
-    elif any_but_zero(tail, 0):
-        used = len(tail.rstrip(b"\0"))
+        used = len(data[segment.end :].rstrip(b"\0"))
         what = f"a torn tail of {used} bytes, never acknowledged: {why}"
         seen.found(name, segment.end, what, is_damage=False)
+
+
+def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
+    """Look at what MANIFEST does not list, and a start refuses all the same."""
+    with suppress(StorageError):  # a running server has removed one
+        for name in newer_segments(files, found):
+            seen.found(name, HEADER_BYTES, NEWER)
+    try:
+        known_faults.read_known_faults(files)
+    except StorageCorrupt as error:
+        seen.found(known_faults.NAME, 0, str(error))
 
 
 def _check_links(seen: Examination, found: Manifest) -> None:
@@ -321,7 +328,8 @@ def _drop_replaced(files: Files, seen: Examination) -> None:
         return
     if now == seen.manifest:
         return
+    seen.findings = [one for one in seen.findings if one.what != NEWER]
     listed = {segment_name(one.segment_id) for one in now.segments}
     listed |= {file_name(one.kind, one.file_id) for one in now.files}
-    listed |= {manifest.NAME, hard_state.NAME}
+    listed |= {manifest.NAME, hard_state.NAME, known_faults.NAME}
     seen.findings = [one for one in seen.findings if one.file in listed]

@@ -369,6 +369,12 @@ class LogStore:
         """Return how many bytes are free on the disk. Safe in any thread."""
         return self._files.free_bytes()
 
+    def spare_bytes(self) -> int:
+        """Return how many of those the log does not need: a write of its own that fails stops the
+        server. Negative where it lacks some. Safe in any thread.
+        """
+        return self.free_bytes() - self._config.log_room_bytes
+
     def status(self) -> dict[str, Any]:
         """Return what an operator wants to know, as plain data."""
         return {

@@ -16,8 +16,8 @@ of order). The cut is reported, and its bytes are overwritten with zeros and syn
 is appended, so that they can never be taken for records that follow what is appended there.
 
 CORRUPTION. The bad record, or one behind it, was durable once: a later record of this segment that
-verifies says so by its durable mark, or the segment is sealed. Then nothing is cut, and nothing
-starts.
+verifies says so by its durable mark, or the segment is sealed, or the file ends within it. Then
+nothing is cut, and nothing starts.
 
 WHAT CANNOT BE TOLD APART (by no program, FAST'18 §3.3.3): rot in the last synced records when
 nothing was written after them. `LogStore` narrows it: a mark is written at a clean close and when
@@ -49,6 +49,8 @@ from folkmoot.core.storage.incoming_snapshot import take_back
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Segment, corrupt
 from folkmoot.core.storage.snapshot_store import leftovers
+
+NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
 
 
 @attrs.frozen
@@ -174,13 +176,13 @@ def _check_nothing_was_promised(files: Files) -> None:
                     f"{where} is missing, but hard_state at offset {start} holds {slot.state}: "
                     "restore the file, or rebuild this member from the others"
                 )
-    for name in own_names(files, SUBDIR):
-        data = files.read(f"{SUBDIR}/{name}", HEADER_BYTES)
-        if data != bytes(len(data)):
-            raise StorageCorrupt(
-                f"{where} is missing, but {files.describe(f'{SUBDIR}/{name}')} holds records: "
-                "restore the file, or rebuild this member from the others"
-            )
+    for subdir, start in (SUBDIR, HEADER_BYTES), (snapshot_file.SUBDIR, 0):
+        for name in own_names(files, subdir):
+            if any_but_zero(files.read(f"{subdir}/{name}"), start):
+                raise StorageCorrupt(
+                    f"{where} is missing, but {files.describe(f'{subdir}/{name}')} holds records: "
+                    "restore the file, or rebuild this member from the others"
+                )
 
 
 def is_unused(files: Files) -> bool:
@@ -233,12 +235,9 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     present = [f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR)]
     for name in [*sorted(live - set(present)), *missing]:
         raise corrupt(files.describe(name), 0, "the file is missing, and MANIFEST lists it")
+    for name in newer_segments(files, found):
+        raise corrupt(files.describe(name), HEADER_BYTES, NEWER)
     leftover = sorted((name for name in present if name not in live), reverse=True)
-    for name in leftover:
-        # A segment gets records only once MANIFEST lists it, and ids rise: this one was listed.
-        if name > max(live) and any_but_zero(files.read(name), HEADER_BYTES):
-            why = "it has records and a higher id than any that MANIFEST lists: that is an old one"
-            raise corrupt(files.describe(name), HEADER_BYTES, why)
     said = []
     if manifest.NEW_NAME in files.list():
         files.unlink(manifest.NEW_NAME)
@@ -253,6 +252,15 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     if unlisted:
         files.sync_dir(snapshot_file.SUBDIR)
     return said
+
+
+def newer_segments(files: Files, found: Manifest) -> list[str]:
+    """Return the segments that show this MANIFEST to be an old one: a segment gets records only
+    once MANIFEST lists it, and ids rise.
+    """
+    last = segment.segment_name(found.segments[-1].segment_id)
+    names = (f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR))
+    return [name for name in names if name > last and any_but_zero(files.read(name), HEADER_BYTES)]
 
 
 def _load_segments(
@@ -295,16 +303,11 @@ def _load_active(
     where = files.describe(one.name)
     data = files.read(one.name)
     why = walk(one, data)
-    if why == FORGED:
-        raise corrupt(where, one.end, why)
-    tail = data[one.end :]
     torn = None
     if why:
-        claim, at = highest_claim(tail, one.tag)
-        if claim > one.last_index:
-            later = f"the record at offset {one.end + at} says that index {claim} was durable"
-            raise corrupt(where, one.end, f"{why}, and {later}")
-        used = len(tail.rstrip(b"\0"))
+        if damage := damage_in_tail(one, data, why):
+            raise corrupt(where, one.end, damage)
+        used = len(data[one.end :].rstrip(b"\0"))
         torn = TornTail(where, one.end, used, why)
         # From here on nothing of the tail may parse again: zeros, durable, before any append.
         files.write(one.name, one.end, bytes(used))
@@ -312,6 +315,20 @@ def _load_active(
     files.extend(one.name, one.capacity)
     files.sync(one.name)
     return one, torn
+
+
+def damage_in_tail(one: Segment, data: bytes, why: str) -> str:
+    """Say why what `walk` stopped at, for the reason `why`, is no torn write; empty: it may be."""
+    if why == FORGED:
+        return why
+    tail = data[one.end :]
+    claim, at = highest_claim(tail, one.tag)
+    if claim > one.last_index:
+        return f"{why}, and the record at offset {one.end + at} says that index {claim} was durable"
+    # A file has its size durably before records are written. Only for its first it may have grown.
+    if one.end > HEADER_BYTES and segment.goes_beyond(tail, one.tag):
+        return f"{why}: the file was cut short, as by a copy that did not finish"
+    return ""
 
 
 def _write_again(files: Files, one: Segment, data: bytes) -> None:

@@ -114,6 +114,17 @@ def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, in
     return size_bytes, previous, durable, check
 
 
+def goes_beyond(data: bytes, tag: int) -> bool:
+    """Say whether `data` begins with a record, and ends before that does."""
+    if len(data) < RECORD_BYTES:
+        return True
+    found, size_bytes, *_ = _RECORD.unpack_from(data)
+    can_be_checked = len(data) >= RECORD_BYTES + _INNER_BYTES
+    if found != tag or (can_be_checked and isinstance(decode_record(data, 0, tag), str)):
+        return False
+    return bool(RECORD_BYTES + size_bytes > len(data))
+
+
 class Segment:
     """One segment file of the log.
 

@@ -107,9 +107,7 @@ def holders(resource: Resource) -> Iterator[Part]:
         if call.args[0] in claims:
             part.add(call, _keep, call.args[0], call.arg(1, 1))
     for call in resource.effective("resize"):
-        # Back at its first size an idle semaphore is dropped, and the next client makes it anew.
-        is_first_size = not resource.is_new or call.args[0] in resource.settings("permits", 1)
-        part.add(call, _resize, size if is_first_size else call.args[0])
+        part.add(call, _resize, call.args[0])
     for call in resource.effective(DELETED):
         part.add(call, becomes, Held(size))
     yield part

@@ -6,6 +6,7 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.replica import Replica
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
@@ -99,3 +100,14 @@ def test_the_log_says_how_the_connection_of_an_expired_session_was(is_connected:
     world.run(10.0)
     (report,) = replica.multiplexer.journal.ended[session_id].reports
     assert report.what == (SILENT if is_connected else DISCONNECTED)
+
+
+def test_a_server_whose_cluster_has_not_begun_does_not_call_it_another_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That would end a client which checks this address, though it may be of its own cluster."""
+    world = served()
+    monkeypatch.setattr(Replica, "cluster_id", b"")
+    link = connected(world, encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""))
+    ((kind, _, body),) = FrameReader(1 << 20).feed(b"".join(link.writes))
+    assert decode(kind, body)[0] == "unavailable"

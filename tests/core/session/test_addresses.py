@@ -282,7 +282,7 @@ def test_a_bounded_number_of_leaders_is_avoided(others: int, is_avoided: bool) -
 def test_a_check_that_fails_is_no_failed_round() -> None:
     addresses = addresses_of("ab")
     served(addresses, members=[])
-    addresses.failed(addresses.to_check("b"), "down", 100.0)
+    addresses.failed(addresses.for_check("b"), "down", 100.0)
     assert addresses.next_at < 100.0
 
 

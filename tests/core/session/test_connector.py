@@ -680,7 +680,7 @@ def test_each_step_gives_the_first_server_time_anew_and_a_greeting_gives_it_more
     client.wait(0.4)
     client.connected()
     client.wait(0.4)
-    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", {})
+    client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", client.members)
     client.wait(0.95)
     assert len(client.connecting) == 1
     client.wait(MOST_S - 0.95)

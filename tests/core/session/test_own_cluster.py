@@ -35,6 +35,7 @@ def met(given: str, *members: str) -> OwnCluster:
     cluster = OwnCluster(list(given))
     cluster.welcomed(given[0], CLUSTER, (), is_check=False)
     cluster.members = [given[0], *members]
+    cluster.served()
     return cluster
 
 
@@ -43,12 +44,6 @@ def met(given: str, *members: str) -> OwnCluster:
 
 def test_a_client_begins_at_once_where_its_cluster_names_all_of_its_addresses() -> None:
     client = greeted("b")
-    assert (sent(client), client.trial) == ([FrameType.OPEN_SESSION], "")
-
-
-def test_and_where_the_servers_are_too_old_to_name_any() -> None:
-    client = Driver(addresses=("a", "b"))
-    client.accept()
     assert (sent(client), client.trial) == ([FrameType.OPEN_SESSION], "")
 
 
@@ -69,6 +64,7 @@ def test_nothing_is_sent_where_the_addresses_lead_to_two_clusters(says: str) -> 
 
 def test_another_name_of_a_member_is_only_asked_and_only_once() -> None:
     client = greeted("x")
+    client.members = {"members": ["x"]}
     client.trial_welcomed(leader=1)
     assert client.disconnects == ["it belongs to this cluster"]
     assert [kind for kind, _ in client.trial_sent] == [FrameType.HELLO]
@@ -144,7 +140,56 @@ def test_and_what_it_names_leads_to_no_cluster() -> None:
     cluster.welcomed("b", CLUSTER, (), is_check=False)
 
 
+def test_a_check_waits_no_longer_for_the_failures_before_it() -> None:
+    client = Driver(addresses=("a", "b"))
+    for _ in range(8):
+        client.wait_for_attempt()
+        client.lose()
+    client.wait_for_attempt()
+    client.accept(limits={"members": []})
+    client.wait(0.51)
+    assert sent(client) == [FrameType.OPEN_SESSION]
+
+
+@pytest.mark.parametrize("is_still_there", [False, True])
+def test_a_client_that_was_only_greeted_by_one_cluster_checks_anew_in_the_next(
+    is_still_there: bool,
+) -> None:
+    """Reproduces a program that met the rest of a dead cluster, and never took the new one."""
+    client = greeted("b")
+    client.wait(1.3)
+    assert client.trial == "b", "the first does not give a session"
+    client.sent.clear()
+    client.trial_receives(FrameType.WELCOME, PROTOCOL_VERSION, OTHER, 1, 1, "", {"members": []})
+    assert (client.core.connector.address, client.trial, sent(client)) == ("b", "a", [])
+    if is_still_there:
+        client.trial_welcomed()
+        assert client.state_names == ["closed"]
+    else:
+        client.trial_lost()
+        client.session()
+        assert client.core.connector.addresses.cluster.id == OTHER
+
+
+def test_only_a_given_address_leads_it_to_another_cluster() -> None:
+    cluster = OwnCluster(["a"])
+    cluster.welcomed("a", CLUSTER, (), is_check=False)
+    with pytest.raises(OtherCluster, match="mixes clusters"):
+        cluster.welcomed("c", OTHER, (), is_check=False)
+    cluster.welcomed("c", OTHER, [CLUSTER], is_check=False)
+    assert (cluster.met, cluster.id) == (OTHER, b""), "its successor is none other"
+
+
 # later
+
+
+def test_a_later_check_waits_for_a_slow_server() -> None:
+    client = greeted()
+    client.wait(0.5)
+    client.session(timeout_ms=600_000)
+    client.wait(2.0 + 1.9)
+    client.trial_receives(*NOT_YOURS)
+    assert client.state_names == ["connected", "closed"]
 
 
 def test_where_another_cluster_begins_later_is_found_as_well() -> None:

@@ -211,7 +211,7 @@ def test_what_is_wanted_is_sealed_for() -> None:
     bench.turn()
     assert bench.storage.jobs == [Roll()], "once"
     bench.storage.boundaries.append(bench.index + 1)  # by then there is more in the log
-    bench.storage.rolled(None)
+    bench.storage.rolled(True)
     bench.turn()
     assert not bench.storage.frozen
     assert bench.storage.jobs == [Roll()]
@@ -403,7 +403,7 @@ def test_while_the_disk_is_low_what_was_deleted_becomes_room() -> None:
     bench.turn(11.1, low_bytes=20_000)
     assert bench.storage.jobs == [Roll()], "the log ends in a segment that is not sealed"
     bench.storage.boundaries.append(bench.index)
-    bench.storage.rolled(None)
+    bench.storage.rolled(True)
     bench.turn(11.2, low_bytes=20_000)
     assert [frozen.index for frozen in bench.storage.frozen] == [bench.index]
     bench.storage.then(1)
@@ -430,7 +430,7 @@ def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep(
     bench.turn(11.1 + ROOM_S, low_bytes=20_000)
     assert Roll() in bench.storage.jobs
     bench.storage.boundaries.append(bench.index)
-    bench.storage.rolled(None)
+    bench.storage.rolled(True)
     bench.turn(11.2 + ROOM_S, low_bytes=20_000)
     assert bench.storage.frozen[-1].index == bench.index > left.index
 
@@ -489,3 +489,17 @@ def test_another_servers_snapshot_is_not_cleaned_with_what_was_frozen_here() -> 
     bench.policy.replaced(bench.log.mux)
     bench.turn(20.0, low_bytes=20_000)
     assert len(bench.storage.frozen) == 1
+
+
+def test_a_roll_for_which_there_is_no_room_is_tried_again_later() -> None:
+    bench = Bench()
+    bench.apply(1)
+    bench.policy.want(bench.index)
+    bench.turn(10.0)
+    bench.storage.rolled(False)
+    bench.turn(10.5)
+    assert (bench.policy.is_short_of_room, bench.storage.jobs) == (True, [Roll()])
+    assert bench.policy.deadline(10.5) == 11.0
+    bench.turn(11.0)
+    bench.turn(11.0)
+    assert (bench.policy.is_short_of_room, bench.storage.jobs) == (False, [Roll(), Roll()])

@@ -27,7 +27,7 @@ from folkmoot.core.snapshot.frames import (
     encode_snapshot,
     is_snapshot,
 )
-from folkmoot.core.snapshot.jobs import BeginReceiving, Receive
+from folkmoot.core.snapshot.jobs import BeginReceiving, Receive, Roll
 from folkmoot.core.snapshot.trace import (
     SnapshotDelayed,
     SnapshotDiscarded,
@@ -408,3 +408,23 @@ def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
 def group_of(session: int, first: int, *operations: Any) -> Group:
     body = encode_commands(session, first, 2, 0, list(operations))
     return Group(Kind.COMMANDS, len(operations), body)
+
+
+@pytest.mark.parametrize("lacking_bytes", [0, 1])
+def test_neither_a_backup_nor_a_transfer_takes_the_room_of_the_log(lacking_bytes: int) -> None:
+    """Reproduces servers that stopped at the segment which they began for these."""
+    world = Members(disks=grown())
+    world.start(1, 3)
+    archive = world[1].desk.store.archive()
+    assert archive is not None
+
+    def leave(node_id: int, spare_bytes: int) -> Any:
+        store, files = world[node_id].desk.store, world[node_id].files
+        files.capacity_bytes = 1 << 30
+        files.capacity_bytes -= store.spare_bytes() - spare_bytes + lacking_bytes
+        return store
+
+    BeginReceiving(archive.encoded).run(world[3].desk.store)  # the table takes room, too
+    assert Roll().run(leave(1, 0)) is not bool(lacking_bytes)
+    answer = BeginReceiving(archive.encoded).run(leave(3, archive.table.size_bytes))
+    assert isinstance(answer, StorageFull) is bool(lacking_bytes)

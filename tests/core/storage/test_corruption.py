@@ -10,6 +10,7 @@ import pytest
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.log_write import HardState
 from folkmoot.core.storage import hard_state, manifest
+from folkmoot.core.storage.examination import examine
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segment import HEADER_BYTES
 from folkmoot.core.types import NodeId
@@ -211,3 +212,21 @@ def with_checksum(name: str, data: bytearray) -> bytes:
     end = {manifest.NAME: len(data) - 4, hard_state.NAME: 64, ACTIVE: 508}[name]
     data[end : end + 4] = crc32(data[:end]).to_bytes(4, "little")
     return bytes(data)
+
+
+def test_the_active_segment_cut_short_within_any_record_but_its_first() -> None:
+    """Reproduces a copy that did not finish, on which a node started with 23 of 200 keys."""
+    contents, offsets = closed_disk()
+    for size_bytes in set(range(offsets[1], offsets[-1])) - set(offsets):
+        files = MemoryFiles(contents | {ACTIVE: contents[ACTIVE][:size_bytes]})
+        *_, examined = examine(files)
+        assert examined.is_damaged
+        with pytest.raises(StorageCorrupt, match="the file was cut short"):
+            Log(files)
+
+
+def test_but_its_first_record_may_have_outgrown_it() -> None:
+    """An empty segment is enlarged for a large batch, and that is synced with the batch."""
+    contents, offsets = closed_disk()
+    log = Log(MemoryFiles(contents | {ACTIVE: contents[ACTIVE][: offsets[1] - 1]}))
+    assert log.store.recovered.torn_tail is not None

@@ -211,3 +211,28 @@ def test_an_empty_file_is_damage(name: str) -> None:
     found = seen(files)
     assert found.findings[0].file == name
     assert found.is_damaged
+
+
+def test_damaged_marks_of_broken_resources_are_found() -> None:
+    files = MemoryFiles(directory().contents() | {"known_faults": b"FMFAULT1 nonsense"})
+    assert [one.file for one in seen(files).findings] == ["known_faults"]
+
+
+def test_a_manifest_that_was_set_back_is_found() -> None:
+    files = MemoryFiles()
+    store = open_log(files)
+    store.write([Write(1, HardState(1, NodeId(7)), batches=batches(1, 2))])
+    old = files.read("MANIFEST")
+    store.roll()
+    store.write([Write(2, batches=batches(3, 4))])
+    store.close()
+    (finding,) = seen(MemoryFiles(files.contents() | {"MANIFEST": old})).findings
+    assert "that is an old one" in finding.what
+
+
+def test_no_new_directory_is_made_over_a_snapshot() -> None:
+    left = {name: data for name, data in directory().contents().items() if "prefix/" in name}
+    files = MemoryFiles(left)
+    with pytest.raises(StorageCorrupt, match=r"MANIFEST is missing, but .*prefix/"):
+        open_log(files)
+    assert files.contents() == left

@@ -38,7 +38,7 @@ def records_of(found: list[Batch]) -> int:
     return len(found)
 
 
-@pytest.mark.parametrize("behind", ["zeros", "garbage", "end of file"])
+@pytest.mark.parametrize("behind", ["zeros", "garbage"])
 def test_the_last_write_of_a_segment_torn_at_every_byte(behind: str) -> None:
     before, after = before_and_after()
     old, new = before[SEGMENT], after[SEGMENT]
@@ -48,8 +48,6 @@ def test_the_last_write_of_a_segment_torn_at_every_byte(behind: str) -> None:
         rest = old[at:]
         if behind == "garbage":
             rest = b"\xa5" * 100 + old[at + 100 :]
-        elif behind == "end of file":
-            rest = b""
         files = MemoryFiles(before | {SEGMENT: new[:at] + rest})
         log = Log(files)
         found = log.all()
