@@ -134,17 +134,16 @@ def stopped_member(
     if not (directory / manifest.NAME).is_file():
         raise UsageError(f"{directory} is no data directory: it has no {manifest.NAME}")
     config = options.load().node
-    storage = attrs.evolve(config.storage, fsync=False)
-    files = DirectoryFiles(directory, Keyring.load(storage.keyring))
+    files = DirectoryFiles(directory, Keyring.load(config.storage.keyring))
     with closing(OverlayFiles(files, scratch)) as overlay:
-        overlay.lock()
+        overlay.lock()  # not by `LogStore.open`, as MANIFEST is to be changed under the lock first
         if trimmed:
             _trim(overlay)
-        store = LogStore(overlay, storage, None)
+        store = LogStore(overlay, config.storage, None)
         if not store.last_index:
             raise UsageError(f"{directory} holds nothing yet: its log is empty")
         registry = Registry.of([*BUILTIN_MACHINES, *machines])
-        yield StoppedMember(store, attrs.evolve(config, storage=storage), registry)
+        yield StoppedMember(store, config, registry)
 
 
 def _trim(files: Files) -> None:

@@ -11,6 +11,7 @@ import base64
 import json
 import math
 import os
+import re
 import shutil
 import sys
 import textwrap
@@ -21,6 +22,8 @@ from folkmoot.core.printable import printable
 
 if TYPE_CHECKING:
     from rich.console import Console
+
+_BEYOND_ASCII = re.compile("[^\\x00-\\x7e]")
 
 
 def jsonable(value: object) -> object:
@@ -41,8 +44,15 @@ def jsonable(value: object) -> object:
 
 
 def to_json(value: object, *, indent: int | None = None) -> str:
-    """One JSON document."""
-    return json.dumps(jsonable(value), ensure_ascii=False, indent=indent)
+    """One JSON document, without characters that a terminal would obey."""
+    text = json.dumps(jsonable(value), ensure_ascii=False, indent=indent)
+    if text.isprintable():
+        return text
+    return _BEYOND_ASCII.sub(lambda found: _escaped(found[0]), text)
+
+
+def _escaped(character: str) -> str:
+    return character if character.isprintable() else json.dumps(character)[1:-1]
 
 
 def plain(value: object) -> str:
@@ -97,7 +107,7 @@ class Output:
 
     def field(self, label: str, value: object) -> None:
         """One of several fields of one thing: aligned on a terminal, tab-separated in a pipe."""
-        text = printable(plain(value))
+        label, text = printable(label), printable(plain(value))
         self.line(f"{label:<28} {text or '-'}" if self.is_terminal else f"{label}\t{text}")
 
     def paragraph(self, head: str, text: str) -> None:

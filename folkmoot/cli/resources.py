@@ -233,7 +233,8 @@ def for_people(data: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     is_ours = _is_built_in(data["type"]) and isinstance(data["description"], Mapping)
     now = data["description"].get("time") if is_ours else None
     for label, value in flat(data):
-        if now is not None and label.endswith(".since"):
+        is_time = label.endswith(".since") and ".value." not in label  # a leader's has any keys
+        if now is not None and is_time and isinstance(value, float | int):
             value = f"at least {duration(max(0.0, now - value))} ago"  # `now` may have passed
         if now is None or label != "description.time":
             yield label.removeprefix("description."), value

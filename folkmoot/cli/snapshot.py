@@ -67,6 +67,13 @@ def snapshot() -> None:
     metavar="PUBLIC_KEY",
     help="Encrypt it for a key of `folkmoot keyring show`.  [default: the server's, if it has one]",
 )
+@click.option(
+    "--work-in",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    metavar="DIR",
+    help="With --data: where the working copy is made, which may be plain.  [default: beside FILE; "
+    "with --encrypt-for, on the disk of the data]",
+)
 @click.pass_obj
 def save(
     options: Options,
@@ -77,6 +84,7 @@ def save(
     before: int | None,
     lost: tuple[str, ...],
     encrypt_for: str | None,
+    work_in: Path | None,
 ) -> int:
     """Save a backup to FILE, while the cluster serves.
 
@@ -102,10 +110,11 @@ def save(
             before=before,
             lost=lost,
             encrypt_for=encrypt_for,
+            work_in=work_in,
         ) as saved:
             pass
-    elif before is not None or lost:
-        name = "--without-type" if lost else "--before"
+    elif before is not None or lost or work_in:
+        name = "--without-type" if lost else "--work-in" if work_in else "--before"
         raise click.UsageError(f"{name} goes with --data: a cluster that serves is saved whole")
     else:
         saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))

@@ -144,12 +144,16 @@ class SaveTarget:
             writer.finish(self.path.name, made_at, made_by, found.sessions, resources)
 
     @contextmanager
-    def scratch(self, beside: Path) -> Iterator[DirectoryFiles]:
-        """Have an empty directory beside a path in the block; it is gone behind it."""
-        path = beside.with_name(f"{self.path.name}.{secrets.token_hex(4)}.work.partial")
+    def scratch(self, within: Path) -> Iterator[DirectoryFiles]:
+        """Have an empty directory within another in the block; it is gone behind it."""
+        path = within / f"{self.path.name}.{secrets.token_hex(4)}.work.partial"
         try:
-            with self._naming_itself():
-                yield DirectoryFiles(path)
+            yield DirectoryFiles(path)
+        except StorageFull as error:
+            raise NoRoomToSave(
+                f"the working copy for {self.path} cannot be written (`snapshot save --work-in DIR`"
+                f" makes it elsewhere): {Exception.__str__(error)}"
+            ) from error
         finally:
             shutil.rmtree(path, ignore_errors=True)
 
@@ -295,6 +299,7 @@ def saved_offline(
     before: int | None,
     lost: Collection[str] = (),
     encrypt_for: str | None = None,
+    work_in: Path | None = None,
 ) -> Iterator[Saved]:
     """Save all that a stopped member has: its snapshot and the log behind that. In the block the
     file is complete, and the directory is still locked.
@@ -303,10 +308,11 @@ def saved_offline(
     nothing changes. `before` is an entry that is left out, and all behind it; `lost` are types
     without a machine, whose resources are.
     """
+    # What is worked on may be plain, which the disk of an encrypted backup must not see.
+    plain_in = _on_its_disk(directory) if encrypt_for else None
     with (
         target(path, force=force, encrypt_for=encrypt_for) as file,
-        # What is worked on may be plain, which the disk of an encrypted backup must not see.
-        file.scratch(_on_its_disk(directory) if encrypt_for else file.path) as scratch,
+        file.scratch(work_in or plain_in or file.path.parent) as scratch,
         stopped_member(options, directory, machines, scratch, trimmed=True) as member,
     ):
         left_out = [member.cut_before(before)] if before is not None else []
@@ -322,9 +328,9 @@ def saved_offline(
 
 
 def _on_its_disk(directory: Path) -> Path:
-    """Return a path beside which files are on the same disk as those of a directory."""
+    """Return the directory above this one; or itself, where that is on another disk."""
     real = directory.resolve()
-    return real / "within" if real.is_mount() else real
+    return real if real.is_mount() else real.parent
 
 
 def _copy(options: Options, file: SaveTarget, archive: Archive, writer: BackupWriter) -> None:

@@ -41,6 +41,7 @@ import attrs
 
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.errors import (
+    BadCommand,
     CommandError,
     GrantLost,
     NotHeld,
@@ -238,6 +239,8 @@ class Holding:
             # Where the cluster says why, that event came before this answer.
             if not self._was_returned:
                 self.ending = self.ending or Ending(error.code)
+            if isinstance(error, BadCommand):  # its arguments were wrong, so it is still held
+                self.send_withdraw()
         finally:
             self.forget()
 

@@ -70,8 +70,8 @@ class Kept(Generic[V]):
     def is_listed(self) -> bool:
         """Whether others see it under its name, as far as this client knows.
 
-        Not from the loss of a session until it has joined again. That waits while another has taken
-        the name.
+        After the loss of a session it is false until it has joined again, which it cannot while
+        another has its name.
         """
         rejoin = self._rejoin
         is_there = rejoin is not None and rejoin.is_wanted and rejoin.is_listed
@@ -204,7 +204,7 @@ class _Rejoin:
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
         """Join when there is another session."""
-        if state is ConnectionState.EXPIRED:
+        if state in (ConnectionState.EXPIRED, ConnectionState.CLOSED):
             self._is_lost, self.is_listed = True, False
         elif state is ConnectionState.CONNECTED and self._is_lost:
             self._is_lost = False

@@ -131,6 +131,8 @@ class Subscription(Generic[M]):
         self._resource.listen(self)
         try:
             await self._begin()
+            if self._wants_retained:  # now: what goes from here on is missed, and told
+                await self._catch_up()
         except BaseException as error:
             if isinstance(error, StorageFull):
                 self._finish(error)  # it was refused, so there is nothing to undo

@@ -40,7 +40,14 @@ from folkmoot.core.errors import (
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._acquire import claims_of
-from folkmoot.primitives._guarded_grant import Grant, Guarded, Holding, call_with, check_function
+from folkmoot.primitives._guarded_grant import (
+    Ending,
+    Grant,
+    Guarded,
+    Holding,
+    call_with,
+    check_function,
+)
 from folkmoot.primitives._held import held_words
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
@@ -327,7 +334,11 @@ class Election(Proxy, Generic[V]):
         the leadership passes when that has ended, which may be after this has returned.
         """
         number = None if candidate is None else _number(candidate)
-        return await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
+        holding = self._claims.held()
+        count = await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
+        if holding is not None and holding.answer and number in (None, holding.answer[0]):
+            holding.revoke(Ending("resigned"))  # the event that says so may come behind the answer
+        return count
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
         """Change the value of the leader, who is of this client; return the revision.

@@ -115,7 +115,7 @@ class ElectionMachine(HeldMachine):
     def resign(self, context: Context, candidate: int | None = None, orderly: bool = False) -> int:
         """End one candidacy of the session, or all, and tell the tasks that wait or lead by it.
 
-        `orderly`: a leader is asked to end its work first. Clients of 0.1.0 did not ask for that.
+        `orderly`: a leader is asked to end its work first. Only entries of older logs lack it.
         """
         if candidate is None:
             mine = self._grants.of_session(context.session)

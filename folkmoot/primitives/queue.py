@@ -168,7 +168,7 @@ class Task(Grant, Generic[V]):
         `is_hopeless`: it is dead at once. `reason`: what operators see of a dead one.
         """
         self._holding.check_alone()
-        self._has_failed(delay, is_hopeless, reason)
+        self._has_failed(delay, bool(is_hopeless), reason)
         await super().release()
 
     async def put_back(self) -> None:

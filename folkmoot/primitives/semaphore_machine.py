@@ -25,12 +25,14 @@ class SemaphoreMachine(SharedMachine):
     """So many permits; after `resize` more may be held than there are."""
 
     type_name = "semaphore"
+    type_version = 2
+    """Since 2, one that was resized to the size that it was made with is kept as well."""
     can_be_tried = True
     configuration: ClassVar[Mapping[str, Any]] = {"permits": Permits}
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
-        self._grants.size = config.get("permits", 1)
+        self._permits = self._grants.size = config.get("permits", 1)
         self._is_resized = False
         """Then it is kept, whatever its size: the next client could make it anew with another."""
 
@@ -71,7 +73,7 @@ class SemaphoreMachine(SharedMachine):
         """
         before = self._grants.size
         context.accept()  # it has no condition, so it refuses no transaction
-        self._grants.size, self._is_resized = permits, True
+        self._grants.size, self._is_resized = permits, context.version >= 2
         if permits < before:
             wanting = [claim for claim in self._grants.queue() if claim.part > permits]
             context.worked(self._grants.queued)
@@ -82,13 +84,13 @@ class SemaphoreMachine(SharedMachine):
 
     def is_empty(self) -> bool:
         """Say whether nobody holds or waits, and nobody has said how many permits there are."""
-        return not self._is_resized and super().is_empty()
+        return not self._is_resized and self._grants.size == self._permits and super().is_empty()
 
     def state(self) -> Any:
         """Return who holds and waits, and whether it was resized."""
-        return [super().state(), self._is_resized]
+        return {"resized": super().state()} if self._is_resized else super().state()
 
     def load(self, data: Any) -> None:
         """Take what `state` gave."""
-        grants, self._is_resized = data
-        super().load(grants)
+        self._is_resized = type(data) is dict
+        super().load(data["resized"] if self._is_resized else data)

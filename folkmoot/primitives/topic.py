@@ -27,6 +27,7 @@ import attrs
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     BadCommand,
+    ClosedError,
     ConditionFailed,
     FolkmootError,
     GrantLost,
@@ -34,6 +35,7 @@ from folkmoot.core.errors import (
     OperationTimeout,
     Overloaded,
     ResourceDeleted,
+    SessionClosed,
     SessionExpired,
     StorageFull,
     UsageError,
@@ -346,6 +348,8 @@ class Consumer(Generic[V]):
         self._reader = reader
         self._auto_ack = auto_ack
         self._holding: Holding | None = None
+        self._was_there = False
+        """The cursor has existed: if it does not after a lost session, it was deleted."""
         self._read = 0  # the last one delivered
         self._done = 0  # the last one that may be acknowledged
         self._acknowledged = 0
@@ -445,9 +449,13 @@ class Consumer(Generic[V]):
                     raise ResourceDeleted(str(error)) from error
             except SessionExpired:
                 pass  # in the next session, again
+            except SessionClosed as error:
+                raise ClosedError(f"{self!r} has ended: the client is closed") from error
 
     async def _ask(self, claims: Claims) -> Holding:
         resource, name, since = self._resource, self._name, self._since
+        if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
+            raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
         holding = Holding(resource, claims, _WORDS, name)
         request = holding.request
         try:
@@ -464,6 +472,8 @@ class Consumer(Generic[V]):
                 )
             except (ConditionFailed, BadCommand):  # some member may be of an older release
                 raise full from None
+        finally:
+            self._was_there |= holding.answer is not None
         return holding
 
     def _is_acknowledging(self) -> bool:

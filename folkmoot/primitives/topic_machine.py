@@ -18,7 +18,7 @@ client consumes, until it is deleted.
                resume(cursor, request)    the same for a cursor that exists, also without room
                acknowledge(cursor, token, revision)    withdraw(cursor, request)
                delete_cursor(cursor)
-    queries    read(after, limit)    subscribers()    describe()
+    queries    read(after, limit)    has_cursor(cursor)    subscribers()    describe()
     events     message [revision, time, message], to each session that subscribed, its own included;
                to a consumer, as `_grant_queue.py` says; a grant's note is the acknowledged revision
 
@@ -236,6 +236,12 @@ class TopicMachine(SubscribedMachine):
         messages = self._messages
         limit = max(1, min(limit, PAGE_MESSAGES_MAX))
         return messages.floor, messages.head, messages.after(after, limit)
+
+    @query
+    @needs("consume")
+    def has_cursor(self, context: QueryContext, cursor: str) -> bool:
+        """Say whether there is a cursor of that name."""
+        return self._cursors.get(cursor) is not None
 
     @query
     def subscribers(self, context: QueryContext) -> list[tuple[int, str]]:

@@ -408,7 +408,7 @@ def check_machine(
                 both.advance(random.randrange(20))
             else:
                 name, args = random.choice(list(operations(random, random.choice(numbers))))
-                session = random.choice(sessions)
+                name, session = getattr(name, "__name__", name), random.choice(sessions)
                 story.append(f"session {session}: {name} {args}")
                 answer = both.command(session, name, *args)
                 story[-1] += f" -> {answer}"

@@ -98,7 +98,7 @@ def _folkmoot_processes() -> Iterator[Servers]:
 
 @pytest.fixture
 def folkmoot_servers(
-    _folkmoot_processes: Servers, monkeypatch: pytest.MonkeyPatch
+    _folkmoot_processes: Servers, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> Iterator[Servers]:
     """Three real servers, empty, each a process of its own; FOLKMOOT_URL says where they are.
 
@@ -107,6 +107,13 @@ def folkmoot_servers(
     """
     from folkmoot.sync.proxy import embedded_clusters
 
+    own = [mark for mark in request.node.own_markers if mark.name == "folkmoot"]
+    if any("machines" in mark.kwargs for mark in own):
+        text = (
+            "folkmoot_servers serves all tests, and has no machines of your own: write a fixture "
+            'around folkmoot.testing.three_servers(machines=["module:Class"])'
+        )
+        warnings.warn(text, RuntimeWarning, stacklevel=2)
     before = {cluster: _use_of(cluster) for cluster in embedded_clusters()}
     monkeypatch.setenv("FOLKMOOT_URL", _folkmoot_processes.url)
     yield _folkmoot_processes
@@ -141,13 +148,6 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Have the test run as its fixtures need it."""
     if not isinstance(item, pytest.Function):
         return
-    others = {"folkmoot_cluster", "folkmoot_simulation"}.intersection(item.fixturenames)
-    if "folkmoot_servers" in item.fixturenames and _machines(item) and not others:
-        pytest.fail(
-            "folkmoot_servers serves all tests, and has no machines of your own: write a fixture "
-            'around folkmoot.testing.three_servers(machines=["module:Class"])',
-            pytrace=False,
-        )
     if not _is_async(item):
         if "folkmoot_simulation" in item.fixturenames:
             pytest.fail("a test with folkmoot_simulation has to be `async def`", pytrace=False)

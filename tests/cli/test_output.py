@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from folkmoot.cli.output import Output, jsonable
+from folkmoot.cli.output import Output, jsonable, to_json
+from folkmoot.cli.resources import for_people
 from folkmoot.core.printable import printable
 from folkmoot.views.units import duration, size
 
@@ -100,3 +101,19 @@ def test_durations_have_their_unit() -> None:
     assert [duration(s) for s in (None, 0.0042, 1.25, 59, 200, 7200, 200_000)] == [
         "", "4 ms", "1.2 s", "59 s", "3.3 min", "2.0 h", "2.3 d",
     ]  # fmt: skip
+
+
+def test_neither_a_label_nor_json_has_what_a_terminal_obeys() -> None:
+    evil = "\x1b[2J\n\x9b\u202e\U000e0001 \u00e9"
+    file = Terminal()
+    Output(as_json=False, file=file).field(evil, 1)
+    assert file.getvalue()[:-1].isprintable()
+    assert to_json(evil).isprintable()
+    assert json.loads(to_json([evil], indent=2)) == [evil]
+    assert "\u00e9" in to_json(evil), "letters stay"
+
+
+def test_a_leaders_value_is_not_taken_for_a_time() -> None:
+    leader = {"since": 1.0, "value": {"since": 3}}
+    shown = dict(for_people({"type": "election", "description": {"time": 9.0, "leader": leader}}))
+    assert (shown["leader.value.since"], "ago" in str(shown["leader.since"])) == (3, True)

@@ -416,7 +416,7 @@ def test_what_is_plain_stays_on_a_disk_of_its_own(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Path, "is_mount", lambda path: path == directory)
-    assert snapshot_save._on_its_disk(directory).parent == directory
+    assert snapshot_save._on_its_disk(directory) == directory
 
 
 def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Path) -> None:
@@ -428,3 +428,11 @@ def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Pa
     assert link.is_symlink()
     assert directory.with_name("node-1.before-1").is_dir()
     assert {one.stat().st_uid for one in (directory, *directory.rglob("*"))} == {owner}
+
+
+def test_the_working_copy_is_made_where_that_is_asked_for(directory: Path) -> None:
+    elsewhere = directory.with_name("elsewhere")
+    elsewhere.mkdir()
+    os.utime(elsewhere, (0, 0))
+    assert save(directory.parent / "backup", directory, "--work-in", str(elsewhere)) == 0
+    assert (elsewhere.stat().st_mtime > 0, list(elsewhere.iterdir())) == (True, [])

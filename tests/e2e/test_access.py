@@ -188,12 +188,14 @@ def test_a_disk_that_stands_still_costs_records_and_no_time(
     for number in range(WAITING_MAX):
         audit.add(Audited("denied", f"client/{number}", {}))
     audit.add(Audited("rule", "client/root", {}))
-    audit.add(Audited("deleted", "client/1", {"count": 0}))
+    for who in ["client/eve"] * WAITING_MAX + ["client/ann"]:
+        audit.add(Audited("deleted", who, {}))
     goes_on.set()
     audit.close()
     audit._thread.join()
-    assert sum(one.get("count", 1) for one in trail(tmp_path, "clients.*")) == WAITING_MAX
-    assert "deleted" in [one["event"] for one in trail(tmp_path, "clients.*")]
+    assert sum(one.get("count", 1) for one in trail(tmp_path, "*")) == 2 * WAITING_MAX + 2
+    acts = [one["identity"] for one in trail(tmp_path, "resources.*")]
+    assert acts == ["client/eve"] * PER_SECOND_MAX + ["client/ann"], "a flood keeps nobody out"
     assert len(trail(tmp_path, "clients.*")) < WAITING_MAX * 0.51
     assert [one["event"] for one in trail(tmp_path, "changes.*")] == ["rule"]
 
@@ -202,7 +204,7 @@ def test_the_trail_is_bounded_and_private(tmp_path: Path) -> None:
     config = folkmoot.AuditConfig(directory=str(tmp_path), bytes_max=1 << 16)
     audit = AuditTrail(config, 1, lambda: 0.0)
     for number in range(1000):
-        for event in ("rule", "denied"):
+        for event in ("rule", "denied", "deleted"):
             audit.add(Audited(event, f"client/{number}", {"name": "a\nb"}))
     audit.close()
     audit._thread.join()

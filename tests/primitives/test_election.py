@@ -8,6 +8,7 @@ import anyio
 import anyio.lowlevel
 import pytest
 
+import folkmoot
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import (
     ElectionTimeout,
@@ -20,6 +21,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.election import Elected, Proclaimed, Term, Vacant
+from folkmoot.testing import simulate
 from tests.primitives.rig import election, rig
 
 pytestmark = pytest.mark.anyio
@@ -348,3 +350,13 @@ async def test_who_resigns_from_another_task_leads_until_its_body_has_ended() ->
             meanwhile = await names(b)
             cleaned_up.set()
         assert (meanwhile, await names(b)) == (("a", ["b"]), ("b", []))
+
+
+def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
+    async def main(_: object) -> None:
+        async with folkmoot.open() as cluster:
+            term = await cluster.election("e").acquire()
+            await cluster.election("e").resign()
+            assert (term.held, await cluster.election("e").leader()) == (False, None)
+
+    simulate(main)

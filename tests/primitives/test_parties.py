@@ -442,13 +442,16 @@ def test_locks_in_an_outage_are_refused_like_one() -> None:
 
 
 @simulated
-async def test_a_member_is_listed_until_it_leaves_or_its_group_is_deleted(cluster: Any) -> None:
+async def test_a_member_is_listed_until_it_leaves_or_its_group_or_client_ends(cluster: Any) -> None:
     async with cluster.group("g").join(1) as stays:
         async with cluster.group("g").join(2) as leaves:
             assert leaves.is_listed
         assert (stays.is_listed, leaves.is_listed) == (True, False)
         await cluster.delete("g")
         assert not stays.is_listed
+    async with cluster.group("h").join(1) as me:
+        await cluster.close()
+        assert not me.is_listed
 
 
 def test_who_lost_its_session_while_leaving_is_not_told_that_all_have_left() -> None:
@@ -480,3 +483,66 @@ async def test_a_leave_that_a_transaction_refuses_has_not_left(cluster: Any) -> 
         async with barrier, cluster.transaction() as together:
             together.do(barrier.leave)
     assert (await barrier.describe()).inside == 0
+
+
+@simulated
+async def test_all_that_is_retained_is_what_was_there_at_entering(cluster: Any) -> None:
+    topic = cluster.topic("t", count=3)
+    async with topic.subscribe(since=0) as messages:
+        for number in range(10):
+            await topic.publish(number)
+        assert [(await anext(messages)).value for _ in range(10)] == list(range(10))
+
+
+@pytest.mark.parametrize("stands_by", [False, True])
+def test_a_cursor_that_was_deleted_while_its_reader_had_no_session_stays_away(
+    stands_by: bool,
+) -> None:
+    async def read() -> None:
+        async with folkmoot.open() as cluster, cluster.topic("t").cursor("c") as messages:
+            await anext(messages)
+
+    async def is_told() -> None:
+        with pytest.raises(folkmoot.ResourceDeleted):
+            await read()
+
+    async def main(simulation: Simulation) -> None:
+        if stands_by:
+            simulation.start(is_told, name="first")
+        await simulation.sleep(2)
+        reader = simulation.start(is_told, name="away")
+        await simulation.sleep(2)
+        simulation.partition("away", seconds=15)
+        await simulation.sleep(10)
+        async with folkmoot.open() as cluster:
+            assert await cluster.topic("t").delete_cursor("c")
+            with anyio.fail_after(30):
+                await reader
+            assert not (await cluster.topic("t").describe()).cursors
+
+    simulate(main)
+
+
+@simulated
+async def test_who_stands_by_at_a_cursor_ends_like_its_reader(cluster: Any) -> None:
+    async def stand_by() -> None:
+        with pytest.raises(folkmoot.ClosedError):
+            await cluster.topic("t").cursor("c").__aenter__()
+
+    async with cluster.topic("t").cursor("c"), anyio.create_task_group() as tasks:
+        tasks.start_soon(stand_by)
+        await anyio.sleep(1)
+        await cluster.close()
+
+
+@simulated
+async def test_an_item_comes_again_whatever_is_wrong_with_giving_it_back(cluster: Any) -> None:
+    queue = cluster.queue("q")
+    await queue.put("job")
+    async with queue.take() as task:
+        await task.fail(is_hopeless=None)
+    task = await queue.take(timeout=60).obtain()
+    task._has_failed = lambda *_: setattr(task._holding, "how", ("nonsense",))
+    with pytest.raises(folkmoot.NotHeld):
+        await task.fail()
+    assert await queue.get(timeout=60) == "job"

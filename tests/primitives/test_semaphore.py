@@ -215,3 +215,10 @@ def test_what_was_taken_over_is_given_back_in_the_same_order_after_a_restore() -
     both.restart()
     both.command(2, SemaphoreMachine.acquire, 2, None, 3)
     assert both.take()
+
+
+def test_but_not_by_an_entry_of_version_1_and_its_snapshot_has_the_old_form() -> None:
+    harness = Harness(SemaphoreMachine)
+    harness.version, new = 1, harness.machine.snapshot()
+    harness.command(1, SemaphoreMachine.resize, 1)
+    assert (harness.machine.idle(), harness.machine.snapshot()) == (True, new)

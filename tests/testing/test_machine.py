@@ -120,6 +120,8 @@ def operations(random: Random, number: int) -> list[tuple[str, list[Any]]]:
 
 def test_a_correct_machine_passes() -> None:
     check_machine(Shelf, operations)
+    by_method: Any = [(Shelf.put, ["a", 1])]
+    check_machine(Shelf, lambda *_: by_method, steps=10)
 
 
 @pytest.mark.parametrize(

@@ -3,8 +3,9 @@
 The server's loop only puts records into a bounded queue, and a thread writes them: a slow or full
 disk costs records, and never time. What was left out is counted, and said in a line of its own.
 
-Clients cause denials and ends of sessions at will. So those are limited for each identity, and go
-into the second of two files, where a flood of them cannot push out what administrators have done.
+Clients cause denials and ends of sessions at will, and acts on their own resources. So each kind
+has a file of its own, where a flood cannot push out the others; and an identity that causes many
+gets little of the queue.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from folkmoot.core.audit import DENIED, Audited
+from folkmoot.core.audit import Audited
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.errors import ConfigError
 
 log = logging.getLogger("folkmoot.server")
 
-CHANGES, CLIENTS = "changes.jsonl", "clients.jsonl"
-"""The files: what was done to the cluster, and what single clients did or were refused."""
+CHANGES, RESOURCES, CLIENTS = "changes.jsonl", "resources.jsonl", "clients.jsonl"
+"""The files: what was done to the cluster, to single resources, and what became of clients."""
 WAITING_MAX = 10_000
 """Records that wait for the disk, of 2 KB at most. Denials get half of the places."""
 PER_SECOND_MAX = 100
-"""Denials and ends of sessions of one identity."""
+"""Records of one identity for CLIENTS; and for RESOURCES, unless there is much room."""
 _LOOK_S = 1.0
 """So soon it is said that records were left out; so long `close` waits for the thread."""
 
@@ -47,12 +48,12 @@ class AuditTrail:
         self.replayed_to = 0
         """The log had this entry at the start: what comes of it may have been written before."""
         self._directory = Path(config.directory)
-        self._file_bytes_max = config.bytes_max // 4
+        self._file_bytes_max = config.bytes_max // 6
         self._node_id = node_id
         self._clock = clock
         self._waiting: queue.SimpleQueue[tuple[float, Audited] | None] = queue.SimpleQueue()
         self._second = 0
-        self._counts: Counter[str] = Counter()
+        self._counts: Counter[tuple[str, str]] = Counter()
         self._dropped = self._lost = self._said = 0
         self._is_failing = False
         try:
@@ -67,12 +68,15 @@ class AuditTrail:
 
     def add(self, record: Audited) -> None:
         """Have a record written, or count it as left out. Never blocks."""
-        now, room = self._clock(), WAITING_MAX if record.is_change else WAITING_MAX * 3 // 4
-        if record.event in (DENIED, "session ended"):
+        now, file, room = self._clock(), _file_of(record), WAITING_MAX
+        if file != CHANGES:
             if int(now) != self._second:
                 self._second, self._counts = int(now), Counter()
-            self._counts[record.identity] += 1
-            room = WAITING_MAX // 2 if self._counts[record.identity] <= PER_SECOND_MAX else 0
+            self._counts[file, record.identity] += 1
+            if self._counts[file, record.identity] <= PER_SECOND_MAX:
+                room = WAITING_MAX * 3 // 4 if file == RESOURCES else WAITING_MAX // 2
+            else:
+                room = WAITING_MAX // 4 if file == RESOURCES else 0
         if self._waiting.qsize() < room:
             self._waiting.put((now, record))
         else:
@@ -106,7 +110,7 @@ class AuditTrail:
                 fields["replayed"] = True
         line = json.dumps(fields, default=repr).encode() + b"\n"
         try:
-            self._append(CHANGES if record.is_change else CLIENTS, line)
+            self._append(_file_of(record), line)
         except OSError as error:
             if not self._is_failing:
                 log.error("the audit trail in %s loses records: %s", self._directory, error)
@@ -125,3 +129,10 @@ class AuditTrail:
                 path.replace(path.with_name(f"{name}.1"))
         with open(path, "ab", opener=lambda where, how: os.open(where, how, 0o600)) as file:
             file.write(line)
+
+
+def _file_of(record: Audited) -> str:
+    if record.is_change:
+        return CHANGES
+    is_act = record.event == "admin" and "name" in record.details
+    return RESOURCES if is_act or record.event == "deleted" else CLIENTS

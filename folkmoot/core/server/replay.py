@@ -114,9 +114,9 @@ class Replay:
             entry = encode_findings(store.identity.node_id, [], unsaved)
             batch = encode_batch(store.last_term, store.last_index + 1, self.state.time, [entry])
             store.write([Write(store.sync() + 1, batches=[batch])])
-            yield from (0 for _ in self.apply())
+            self.state.apply(batch)
             freeze = yield from self._freeze()
-        frozen = freeze.result()
+        frozen = freeze.result()  # raises MachineFault where a machine has failed once more
         frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self._members)
         compaction = self._store.compact([frozen])
         yield from compaction.steps()

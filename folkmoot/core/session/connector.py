@@ -221,6 +221,9 @@ class Connector:
     def describe(self) -> str:
         """Where the client is connected, or has tried to, and what went wrong there."""
         text = self.addresses.describe()
+        if self.is_waiting:
+            others = ", ".join(self.addresses.cluster.to_check)
+            return f"{text}; {self.address} answers, and does not name {others}, which is checked"
         is_ready = self.present is not None and self.present.ready_at is not None
         return f"{text}; connected to {self.address}" if is_ready else text
 
@@ -359,13 +362,13 @@ class Connector:
     def _begin(self, now: float) -> None:
         """Have the present server carry the session, once the addresses are checked."""
         cluster = self.addresses.cluster
-        is_unchecked = bool(cluster.met) and not cluster.is_checked
-        if is_unchecked and not cluster.to_check:
+        self.is_waiting = False
+        if cluster.met and not cluster.is_checked:
+            if cluster.to_check:
+                self.is_waiting = True
+                self.doubt.shown(now, owes=False)
+                return
             cluster.end_round(now)
-        self.is_waiting = is_unchecked and not cluster.is_checked
-        if self.is_waiting:
-            self.doubt.shown(now, owes=False)
-            return
         try:
             self._session.begin(now)
         except RemoteProtocolError as error:

@@ -60,7 +60,9 @@ class OwnCluster:
         if self.met and self.met in succeeds:
             if is_check:  # while the old one serves, so somebody has begun a new one too early
                 raise RemoteProtocolError(f"{address} belongs to the cluster that comes next")
-            self.id, self.met = self.id and cluster_id, cluster_id
+            self.met = cluster_id
+            if self.id:
+                self.id = cluster_id
             self._foreign.clear()
         elif cluster_id != self.met:
             self._meet(address, cluster_id, is_check=is_check)

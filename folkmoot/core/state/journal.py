@@ -154,7 +154,7 @@ class Journal:
 
     def __init__(self) -> None:
         self._since = 0
-        """Log time (ms) of the first entry that it knows."""
+        """Log time (ms) from which on it has forgotten no resource."""
         self._first_offset = 0
         self.ended: dict[int, EndedSession] = {}
         self._leaders: deque[tuple[int, int, int, int]] = deque(maxlen=LEADERS_MAX)
@@ -176,11 +176,18 @@ class Journal:
             self.lately_lost.append(name)
         self._count += 1
         if len(found) > 2 * NAME_MAX:
-            rare = [one for one in found[:NAME_MAX] if one[2] not in ROUTINE]
-            found[:NAME_MAX] = rare[-NAME_MAX // 2 :]
-            self._count -= NAME_MAX - len(rare[-NAME_MAX // 2 :])
+            kept = _worth_keeping(found[:NAME_MAX])
+            found[:NAME_MAX] = kept
+            self._count -= NAME_MAX - len(kept)
         while self._count > HAPPENINGS_MAX:
-            self._count -= len(self._by_name.popitem(last=False)[1])
+            _, forgotten = self._by_name.popitem(last=False)
+            self._count -= len(forgotten)
+            self._since = max(self._since, forgotten[-1][0])
+
+    def is_holder(self, name: str, session: int) -> bool:
+        """Say whether the last that is known of a session there is that it holds something."""
+        its = (one[2] for one in reversed(self._by_name.get(name, ())) if one[3] == session)
+        return next(its, "") in ("granted", "took over", "asked")
 
     def begin(self, time: int, offset: int) -> None:
         """Begin with a restored state, of this log time, and with so much less than Unix time."""
@@ -212,7 +219,7 @@ class Journal:
         if session is not None and len(session.reports) < REPORTS_MAX:
             session.reports.append(report)
 
-    def explain(self, name: str) -> dict[str, Any]:
+    def explain(self, name: str, *, with_origins: bool = True) -> dict[str, Any]:
         """Return what there is to tell of a resource, as plain data, oldest first. Times are ms
         since the epoch.
         """
@@ -224,7 +231,7 @@ class Journal:
             "since": self.unix(self._since) if self._since else 0,
             "happenings": [(self.unix(time), *rest) for time, *rest in happenings],
             "sessions": [
-                ended.as_data(self.unix)
+                (ended if with_origins else attrs.evolve(ended, origin="")).as_data(self.unix)
                 for session in sorted(sessions)
                 if (ended := self.ended.get(session)) is not None
             ],
@@ -234,3 +241,10 @@ class Journal:
                 if happenings and index > happenings[0][1]
             ],
         }
+
+
+def _worth_keeping(old: list[Happening]) -> list[Happening]:
+    """Return at most half of them, in order: the last losses, and then other rare things."""
+    rare = [at for at, one in enumerate(old) if one[2] not in ROUTINE]
+    rare.sort(key=lambda at: old[at][2] in LOSSES)
+    return [old[at] for at in sorted(rare[-NAME_MAX // 2 :])]

@@ -173,7 +173,9 @@ class Multiplexer:
         """Return what has happened lately to the resource of that name."""
         resource = self.directory.named(name)
         kind = None if resource is None else resource.type_name
-        return {"type": kind, **self.journal.explain(name)}
+        # Under access rules, who may read a resource may not see where other clients are.
+        told = self.journal.explain(name, with_origins=not self.sessions.policy.is_on)
+        return {"type": kind, **told}
 
     @property
     def levels(self) -> Levels:

@@ -222,7 +222,8 @@ class Directory(PolicyCommands):
             self._leave(context, session, session.opened[resource_id])
         for resource_id in kept:
             context.resource = session.opened[resource_id]
-            context.note("offered", session.id)
+            if context.journal.is_holder(context.resource.name, session.id):
+                context.note("offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
         session.timeout_ms = max(session.timeout_ms, min(within_ms, OFFERED_MAX_MS))

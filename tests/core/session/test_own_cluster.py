@@ -80,6 +80,7 @@ def test_silent_addresses_delay_the_session_and_are_not_held_against_the_server(
     client.receive(FrameType.LEADER, 0, "")
     client.wait(1.49)
     assert sent(client) == []
+    assert "a answers, and does not name d, which is checked" in client.core.connector.describe()
     client.wait(0.02)
     assert (sent(client), client.connecting) == ([FrameType.OPEN_SESSION], list("abcd"))
     client.wait(1.25)

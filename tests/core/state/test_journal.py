@@ -28,6 +28,14 @@ def test_it_remembers_the_last_of_each_and_forgets_the_quietest(
     assert not kept.explain("busy")["happenings"]
     assert not kept.explain("lock-5000")["happenings"]
     assert kept.explain("lock-6000")["happenings"]
+    assert kept.explain("busy")["since"] == 5_000_000, "it does not say that it knows all"
+
+
+def test_what_anybody_can_cause_pushes_out_no_loss() -> None:
+    kept = Journal()
+    for index, what in enumerate(["taken", *["left"] * 1000], 1):
+        kept.note("a", (1000 * index, index, what, 7, "w", index, 0, "", ""))
+    assert kept.explain("a")["happenings"][0][2] == "taken"
 
 
 def test_why_a_grant_was_lost_is_remembered_when_the_routine_is_forgotten() -> None:
@@ -85,3 +93,11 @@ def test_a_report_has_its_form() -> None:
     ):
         with pytest.raises(RemoteProtocolError):
             decode_loss_report(pack(wrong))
+
+
+def test_where_a_client_was_can_be_left_out() -> None:
+    kept = Journal()
+    note(kept, "a", 1)
+    kept.session_ended(EndedSession(7, b"", "worker", "10.0.0.7", 5000, 1000, 6000, "expired"))
+    origins = [kept.explain("a", with_origins=one)["sessions"][0][2] for one in (True, False)]
+    assert origins == ["10.0.0.7", ""]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
+from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import Log
 
 SECRET = b"known to the heir"
@@ -18,3 +20,16 @@ def test_only_who_has_the_secret_and_the_same_identity_takes_over_what_was_offer
     assert heir.do(0, "take_over", old.id, SECRET, 5000) == ["offered"]
     assert heir.do(0, "take_over", old.id, SECRET, 5000) == [], "the old session has ended"
     assert log.replay().digest() == log.mux.digest()
+
+
+def test_an_offer_is_noted_once_and_only_of_who_holds_something() -> None:
+    """Else a reader could forge a lock's history, and push the true one out."""
+    log = Log(registry=Registry.of(BUILTIN_MACHINES))
+    holder, reader = log.client(), log.client()
+    lock = holder.open("l", "lock")
+    reader.open("l", "lock")
+    holder.do(lock, "acquire", 1, None)
+    for client in (reader, holder, holder):
+        client.do(0, "offer", hash_secret(SECRET), 5000, [lock])
+    told = log.mux.journal.explain("l")["happenings"]
+    assert [one[2:4] for one in told] == [("granted", holder.id), ("offered", holder.id)]
