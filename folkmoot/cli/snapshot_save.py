@@ -150,6 +150,8 @@ class SaveTarget:
         try:
             yield DirectoryFiles(path)
         except StorageFull as error:
+            if str(path) not in str(error):
+                raise  # another disk is full
             raise NoRoomToSave(
                 f"the working copy for {self.path} cannot be written (`snapshot save --work-in DIR`"
                 f" makes it elsewhere): {Exception.__str__(error)}"
@@ -304,8 +306,9 @@ def saved_offline(
     """Save all that a stopped member has: its snapshot and the log behind that. In the block the
     file is complete, and the directory is still locked.
 
-    The log is replayed and compacted as the server would, but beside `path`: in the directory
-    nothing changes. `before` is an entry that is left out, and all behind it; `lost` are types
+    The log is replayed and compacted as the server would, but in a working copy, within
+    `work_in` if that is given: the directory's files do not change.
+    `before` is an entry that is left out, and all behind it; `lost` are types
     without a machine, whose resources are.
     """
     # What is worked on may be plain, which the disk of an encrypted backup must not see.

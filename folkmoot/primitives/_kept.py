@@ -6,7 +6,6 @@ one where the session alone was lost.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-logger = logging.getLogger("folkmoot.client")
 AGAIN_S = 1.0
 LOOK_S = 0.25
 """So often it looks whether a name is free."""
@@ -230,9 +228,10 @@ class _Joining(Insistent):
             resource.client.expire_after(self, AGAIN_S)
             if not rejoin.is_warned:
                 rejoin.is_warned = True
-                logger.warning(
-                    "%r has lost its session and cannot join %s %r again: %s; it goes on trying",
-                    *(rejoin.args()[0], resource.type_name, resource.name, self.error),
+                where = f"{resource.type_name} {resource.name!r}"
+                resource.client.warn(
+                    f"{rejoin.args()[0]!r} has lost its session and cannot join {where} again: "
+                    f"{self.error}; it goes on trying"
                 )
 
     def run_out(self) -> None:

@@ -337,7 +337,7 @@ class Election(Proxy, Generic[V]):
         holding = self._claims.held()
         count = await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
         if holding is not None and holding.answer and number in (None, holding.answer[0]):
-            holding.revoke(Ending("resigned"))  # the event that says so may come behind the answer
+            holding.revoke(Ending("resigned"))  # so its release is sent before the caller goes on
         return count
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:

@@ -115,7 +115,8 @@ class ElectionMachine(HeldMachine):
     def resign(self, context: Context, candidate: int | None = None, orderly: bool = False) -> int:
         """End one candidacy of the session, or all, and tell the tasks that wait or lead by it.
 
-        `orderly`: a leader is asked to end its work first. Only entries of older logs lack it.
+        `orderly`: a leader is asked to end its work first. Older clients did not ask for that,
+        and their entries must go on doing what they did.
         """
         if candidate is None:
             mine = self._grants.of_session(context.session)

@@ -33,8 +33,8 @@ class SemaphoreMachine(SharedMachine):
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._permits = self._grants.size = config.get("permits", 1)
-        self._is_resized = False
-        """Then it is kept, whatever its size: the next client could make it anew with another."""
+        self._is_pinned = False
+        """It was resized, so it is kept: the next client could make it anew with another."""
 
     @command
     def acquire(
@@ -73,7 +73,9 @@ class SemaphoreMachine(SharedMachine):
         """
         before = self._grants.size
         context.accept()  # it has no condition, so it refuses no transaction
-        self._grants.size, self._is_resized = permits, context.version >= 2
+        self._grants.size = permits
+        if context.version >= 2:
+            self._is_pinned = True
         if permits < before:
             wanting = [claim for claim in self._grants.queue() if claim.part > permits]
             context.worked(self._grants.queued)
@@ -84,13 +86,13 @@ class SemaphoreMachine(SharedMachine):
 
     def is_empty(self) -> bool:
         """Say whether nobody holds or waits, and nobody has said how many permits there are."""
-        return not self._is_resized and self._grants.size == self._permits and super().is_empty()
+        return not self._is_pinned and self._grants.size == self._permits and super().is_empty()
 
     def state(self) -> Any:
-        """Return who holds and waits, and whether it was resized."""
-        return {"resized": super().state()} if self._is_resized else super().state()
+        """Return who holds and waits, in the form of version 1 unless it is pinned."""
+        return {"resized": super().state()} if self._is_pinned else super().state()
 
     def load(self, data: Any) -> None:
         """Take what `state` gave."""
-        self._is_resized = type(data) is dict
-        super().load(data["resized"] if self._is_resized else data)
+        self._is_pinned = type(data) is dict
+        super().load(data["resized"] if self._is_pinned else data)

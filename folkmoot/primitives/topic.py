@@ -454,8 +454,9 @@ class Consumer(Generic[V]):
 
     async def _ask(self, claims: Claims) -> Holding:
         resource, name, since = self._resource, self._name, self._since
-        if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
-            raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
+        with suppress(BadCommand):  # the server may be of an older release
+            if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
+                raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
         holding = Holding(resource, claims, _WORDS, name)
         request = holding.request
         try:

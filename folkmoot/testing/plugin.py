@@ -108,7 +108,8 @@ def folkmoot_servers(
     from folkmoot.sync.proxy import embedded_clusters
 
     own = [mark for mark in request.node.own_markers if mark.name == "folkmoot"]
-    if any("machines" in mark.kwargs for mark in own):
+    is_for_another = {"folkmoot_cluster", "folkmoot_simulation"} & set(request.fixturenames)
+    if not is_for_another and any("machines" in mark.kwargs for mark in own):
         text = (
             "folkmoot_servers serves all tests, and has no machines of your own: write a fixture "
             'around folkmoot.testing.three_servers(machines=["module:Class"])'

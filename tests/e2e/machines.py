@@ -74,9 +74,9 @@ class Machines:
                 await anyio.sleep(0.02)
 
     async def levels(self) -> dict[str, int]:
-        """What is in force."""
+        """What is in force, of the program's levels."""
         found: dict[str, int] = (await self.view()).best["configuration"]["levels"]
-        return found
+        return {name: level for name, level in found.items() if not name}
 
     async def remove(self, number: int) -> None:
         """Remove the member of a machine, as `folkmoot member remove` does."""

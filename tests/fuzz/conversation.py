@@ -25,6 +25,7 @@ import attrs
 from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import UsageError
+from folkmoot.core.levels import higher
 from folkmoot.core.state import context
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
@@ -104,6 +105,7 @@ class Conversation:
         rng = Random(f"{seed}")
         self.report = Report(conversations=1)
         self.twin = Multiplexer(REGISTRY, LIMITS)
+        self.twin.levels = higher({}, REGISTRY.levels)  # as the cluster is founded
         """Has applied every entry, from its bytes, and was never restored."""
         count = count or rng.choice((1, 1, 1, 3))
         self.members = Members(

@@ -412,6 +412,10 @@ class Client:
         assert collector is None or self.collector is None, "commands are collected already"
         self.collector, self.waiter_type = collector, waiter_type
 
+    def warn(self, text: str) -> None:
+        """Log what goes wrong where no caller could be told."""
+        logger.warning("%s", text)
+
     def check_alone(self, what: str) -> None:
         """Raise UsageError in a transaction: `what` is more than one command."""
         if self.collector is not None:

@@ -29,10 +29,14 @@ log = logging.getLogger("folkmoot.server")
 
 CHANGES, RESOURCES, CLIENTS = "changes.jsonl", "resources.jsonl", "clients.jsonl"
 """The files: what was done to the cluster, to single resources, and what became of clients."""
+_PARTS = {CHANGES: 4, RESOURCES: 8, CLIENTS: 8}
+"""A file takes that part of `bytes_max`, and so does the one before it."""
 WAITING_MAX = 10_000
-"""Records that wait for the disk, of 2 KB at most. Denials get half of the places."""
+"""Records that wait for the disk, of 2 KB at most."""
+_ROOM = {RESOURCES: (WAITING_MAX * 3 // 4, WAITING_MAX // 4), CLIENTS: (WAITING_MAX // 2, 0)}
+"""A record is taken while fewer wait: within its identity's rate, and beyond it."""
 PER_SECOND_MAX = 100
-"""Records of one identity for CLIENTS; and for RESOURCES, unless there is much room."""
+"""The rate of one identity, for each of those two files."""
 _LOOK_S = 1.0
 """So soon it is said that records were left out; so long `close` waits for the thread."""
 
@@ -48,7 +52,7 @@ class AuditTrail:
         self.replayed_to = 0
         """The log had this entry at the start: what comes of it may have been written before."""
         self._directory = Path(config.directory)
-        self._file_bytes_max = config.bytes_max // 6
+        self._bytes_max = config.bytes_max
         self._node_id = node_id
         self._clock = clock
         self._waiting: queue.SimpleQueue[tuple[float, Audited] | None] = queue.SimpleQueue()
@@ -73,10 +77,8 @@ class AuditTrail:
             if int(now) != self._second:
                 self._second, self._counts = int(now), Counter()
             self._counts[file, record.identity] += 1
-            if self._counts[file, record.identity] <= PER_SECOND_MAX:
-                room = WAITING_MAX * 3 // 4 if file == RESOURCES else WAITING_MAX // 2
-            else:
-                room = WAITING_MAX // 4 if file == RESOURCES else 0
+            within, beyond = _ROOM[file]
+            room = within if self._counts[file, record.identity] <= PER_SECOND_MAX else beyond
         if self._waiting.qsize() < room:
             self._waiting.put((now, record))
         else:
@@ -125,7 +127,7 @@ class AuditTrail:
         """
         path = self._directory / name
         with suppress(FileNotFoundError):
-            if path.stat().st_size + len(line) > self._file_bytes_max:
+            if path.stat().st_size + len(line) > self._bytes_max // _PARTS[name]:
                 path.replace(path.with_name(f"{name}.1"))
         with open(path, "ab", opener=lambda where, how: os.open(where, how, 0o600)) as file:
             file.write(line)

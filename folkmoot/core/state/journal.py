@@ -184,11 +184,6 @@ class Journal:
             self._count -= len(forgotten)
             self._since = max(self._since, forgotten[-1][0])
 
-    def is_holder(self, name: str, session: int) -> bool:
-        """Say whether the last that is known of a session there is that it holds something."""
-        its = (one[2] for one in reversed(self._by_name.get(name, ())) if one[3] == session)
-        return next(its, "") in ("granted", "took over", "asked")
-
     def begin(self, time: int, offset: int) -> None:
         """Begin with a restored state, of this log time, and with so much less than Unix time."""
         self._since, self._first_offset = time, offset

@@ -220,9 +220,11 @@ class Directory(PolicyCommands):
         kept = [one for one in dict.fromkeys([*ids, *session.taken]) if one in session.opened]
         for resource_id in sorted(session.opened.keys() - kept)[:OFFERED_MAX]:
             self._leave(context, session, session.opened[resource_id])
-        for resource_id in kept:
-            context.resource = session.opened[resource_id]
-            if context.journal.is_holder(context.resource.name, session.id):
+        for resource_id in kept if session.heir is None else ():
+            resource = context.resource = session.opened[resource_id]
+            # Who may only read holds nothing, and must not write the resource's history.
+            action = type(resource.machine).action
+            if self._sessions.policy.allows(context.identity, action, resource.name):
                 context.note("offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)

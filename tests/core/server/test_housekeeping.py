@@ -155,7 +155,7 @@ def test_an_exclusive_job_waits_for_the_writer(bench: Bench) -> None:
         bench.thread.post(Say("behind"), bench.then("said"))
         bench.until(1)
         bench.history.write(3)  # this thread has the store to itself
-    assert bench.until(3) == [("said", "before"), ("rolled", None), ("said", "behind")]
+    assert bench.until(3) == [("said", "before"), ("rolled", True), ("said", "behind")]
     assert bench.store.status()["segments"] == segments + 1
 
 

@@ -22,12 +22,16 @@ def test_only_who_has_the_secret_and_the_same_identity_takes_over_what_was_offer
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_an_offer_is_noted_once_and_only_of_who_holds_something() -> None:
+def test_an_offer_is_noted_once_and_only_of_who_may_hold_something() -> None:
     """Else a reader could forge a lock's history, and push the true one out."""
     log = Log(registry=Registry.of(BUILTIN_MACHINES))
-    holder, reader = log.client(), log.client()
+    holder, reader = log.client(identity="client/a"), log.client(identity="client/b")
     lock = holder.open("l", "lock")
     reader.open("l", "lock")
+    root = log.client(identity="client/root")
+    for who, action in ("client/root", "admin"), ("client/a", "lock"), ("client/b", "read"):
+        root.do(0, "set_rules", who, "", [action], True)
+    root.do(0, "enforce_rules", True)
     holder.do(lock, "acquire", 1, None)
     for client in (reader, holder, holder):
         client.do(0, "offer", hash_secret(SECRET), 5000, [lock])
