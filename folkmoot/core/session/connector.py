@@ -298,7 +298,6 @@ class Connector:
         """A round of checks is over: open the session, if it has waited for that."""
         self.addresses.cluster.end_round(now)
         if self.is_waiting:
-            self._settle(now)
             self._begin(now)
 
     def _step(self, peer: Peer, now: float) -> None:
@@ -362,13 +361,10 @@ class Connector:
     def _begin(self, now: float) -> None:
         """Have the present server carry the session, once the addresses are checked."""
         cluster = self.addresses.cluster
-        self.is_waiting = False
-        if cluster.met and not cluster.is_checked:
-            if cluster.to_check:
-                self.is_waiting = True
-                self.doubt.shown(now, owes=False)
-                return
-            cluster.end_round(now)
+        self.is_waiting = bool(cluster.met and not cluster.is_checked and cluster.to_check)
+        if self.is_waiting:
+            self.doubt.shown(now, owes=False)
+            return
         try:
             self._session.begin(now)
         except RemoteProtocolError as error:

@@ -38,7 +38,7 @@ class OwnCluster:
         self.members: Sequence[str] = ()
         """Where they are, as a server has said last."""
         self.is_checked = False
-        """Whether the first round of checks is over."""
+        """Whether the first round of checks is over, or none was needed."""
         self.next_round = Reminder(-math.inf)
         self._ours: set[str] = set()
         """Given addresses at which this cluster has answered."""
@@ -89,7 +89,7 @@ class OwnCluster:
 
     def served(self) -> None:
         """The cluster that was met last has given the client a session."""
-        self.id = self.met
+        self.id, self.is_checked = self.met, True
 
     def refused(self, address: str, *, is_check: bool) -> None:
         """The server at an address belongs to another cluster."""

@@ -181,7 +181,36 @@ def test_only_a_given_address_leads_it_to_another_cluster() -> None:
     assert (cluster.met, cluster.id) == (OTHER, b""), "its successor is none other"
 
 
+def test_what_was_silent_is_checked_again_for_the_next_cluster() -> None:
+    cluster = OwnCluster(list("abc"))
+    cluster.welcomed("a", CLUSTER, (), is_check=False)
+    cluster.check_failed("c")
+    cluster.welcomed("b", OTHER, (), is_check=False)
+    assert cluster.to_check == ["a", "c"]
+
+
+def test_within_its_cluster_it_moves_only_to_a_server_that_serves() -> None:
+    client = greeted("b")
+    client.wait(1.3)
+    client.trial_welcomed()
+    assert (client.core.connector.address, client.trial) == ("a", "b")
+
+
+def test_an_address_at_which_no_cluster_has_begun_is_not_taken_for_checked() -> None:
+    cluster = OwnCluster(list("ab"))
+    cluster.welcomed("a", b"", (), is_check=False)
+    cluster.welcomed("b", CLUSTER, (), is_check=False)
+    assert cluster.to_check == ["a"]
+
+
 # later
+
+
+def test_a_client_that_was_served_never_waits_for_checks() -> None:
+    client = greeted("b")
+    client.receive(FrameType.MEMBERS, [])
+    client.session()
+    assert client.core.connector.addresses.cluster.is_checked
 
 
 def test_a_later_check_waits_for_a_slow_server() -> None:

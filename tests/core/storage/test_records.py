@@ -12,7 +12,7 @@ from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.storage.keyring import NO_KEYS
 from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segment import Segment, encode_record, read_batch
+from folkmoot.core.storage.segment import Segment, encode_record, goes_beyond, read_batch
 from tests.core.storage.support import OWNER, Log, batch, batches
 
 SEGMENT = "log/0000000001.seg"
@@ -90,3 +90,13 @@ def test_a_batch_is_not_read_beyond_what_is_there() -> None:
     short[12:16] = struct.pack("<I", 0)
     short[4:8] = struct.pack("<I", crc32(short[8:]))
     assert "0 entries" in str(read_batch(bytes(24) + short, 0, len(short)))
+
+
+def test_only_a_record_that_is_cut_off_goes_beyond_its_bytes() -> None:
+    data = batch(4, 2).data
+    whole = encode_record(7, 7, 0, data)[0] + data
+    assert all(goes_beyond(whole[:size], 7) for size in range(len(whole)))
+    assert not goes_beyond(whole, 7)
+    assert not goes_beyond(encode_record(7, 7, 0, b"")[0], 7), "a mark"
+    assert not goes_beyond(whole[:24], 8), "of another segment"
+    assert not goes_beyond(whole[:31] + bytes([whole[31] ^ 1]), 7), "its size is not to be trusted"
