@@ -75,7 +75,7 @@ def test_a_process_that_exits_during_a_job_leaves_the_next_runs_to_another(url: 
         with folkmoot.sync.open(url) as cluster, cluster.election("exits").lead(timeout=10):
             assert process.poll() is None
         _, said = process.communicate(timeout=20)
-    assert said.count("RuntimeError") <= 1, "only one that was claimed as the exit began"
+    assert said.count("Error submitting job") <= 1, "only one that was claimed as the exit began"
 
 
 @pytest.mark.parametrize("trigger", ["cron", "interval"])

@@ -224,6 +224,8 @@ class SessionClient:
                         self.signs.received_results(len(fields[2]), len(body))
                 elif connector.is_trial(number):
                     connector.heard(now, frame_type, decode(frame_type, body))
+                    if connector.is_waiting:  # it has moved there, and checks are due
+                        self.look()
                 else:
                     return  # it was given up, perhaps by the frame before: what is lost comes again
         except RemoteProtocolError as error:

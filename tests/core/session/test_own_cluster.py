@@ -196,6 +196,16 @@ def test_within_its_cluster_it_moves_only_to_a_server_that_serves() -> None:
     assert (client.core.connector.address, client.trial) == ("a", "b")
 
 
+def test_checks_begin_at_once_where_the_server_that_it_moves_to_names_fewer() -> None:
+    client = greeted("b", "c", given="a b c")
+    client.wait(1.3)
+    client.members = {"members": ["a"]}
+    client.trial_welcomed()
+    moved_to = client.trial
+    client.trial_serves()
+    assert {moved_to, client.trial} == {"b", "c"}
+
+
 def test_an_address_at_which_no_cluster_has_begun_is_not_taken_for_checked() -> None:
     cluster = OwnCluster(list("ab"))
     cluster.welcomed("a", b"", (), is_check=False)
