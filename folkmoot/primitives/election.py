@@ -21,6 +21,7 @@ The machine behind it is in `election_machine.py`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 import anyio
@@ -69,6 +70,8 @@ R = TypeVar("R")
 
 _RETRY_S = 0.5
 """Pause of `run` where the cluster is overloaded."""
+_RELEASE_S = 2.0
+"""So long `resign` waits for the release of a term that guards no body."""
 
 
 @attrs.frozen
@@ -335,9 +338,13 @@ class Election(Proxy, Generic[V]):
         """
         number = None if candidate is None else _number(candidate)
         holding = self._claims.held()
+        is_unguarded = holding is not None and holding.task is None
         count = await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
-        if holding is not None and holding.answer and number in (None, holding.answer[0]):
-            holding.revoke(Ending("resigned"))  # so its release is sent before the caller goes on
+        if holding and is_unguarded and holding.answer and number in (None, holding.answer[0]):
+            holding.revoke(Ending("resigned"))
+            if holding.task is None:  # no body has to end first, so the next read shows it
+                with anyio.move_on_after(_RELEASE_S), suppress(FolkmootError):
+                    await holding.send_withdraw().wait()
         return count
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:

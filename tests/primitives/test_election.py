@@ -21,7 +21,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.election import Elected, Proclaimed, Term, Vacant
-from folkmoot.testing import simulate
 from tests.primitives.rig import election, rig
 
 pytestmark = pytest.mark.anyio
@@ -352,11 +351,14 @@ async def test_who_resigns_from_another_task_leads_until_its_body_has_ended() ->
         assert (meanwhile, await names(b)) == (("a", ["b"]), ("b", []))
 
 
-def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
-    async def main(_: object) -> None:
-        async with folkmoot.open() as cluster:
-            term = await cluster.election("e").acquire()
-            await cluster.election("e").resign()
-            assert (term.held, await cluster.election("e").leader()) == (False, None)
-
-    simulate(main)
+async def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        proxy = cluster.election("e")
+        for _ in range(3):
+            term = await proxy.acquire()
+            await proxy.resign()
+            assert (term.held, await proxy.leader()) == (False, None)
+            term = await proxy.acquire()
+            async with cluster.transaction() as together:
+                together.do(proxy.resign)
+            assert not term.held
