@@ -110,7 +110,7 @@ def recover(
             if to is None:
                 _move_leftover_aside(options, made, old)
             restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
-            keep_owner([made, *made.rglob("*")], old)
+            keep_owner([*made.rglob("*"), made], old)  # itself last: until then nobody gets in
             options.applied = "maybe"
             kept = _take_its_place(made, old) if to is None else old
     finally:

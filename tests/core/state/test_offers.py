@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -37,3 +38,14 @@ def test_an_offer_is_noted_once_and_only_of_who_may_hold_something() -> None:
         client.do(0, "offer", hash_secret(SECRET), 5000, [lock])
     told = log.mux.journal.explain("l")["happenings"]
     assert [one[2:4] for one in told] == [("granted", holder.id), ("offered", holder.id)]
+
+
+def test_under_access_rules_a_history_does_not_tell_where_clients_were() -> None:
+    log = Log()
+    journal, root = log.mux.journal, log.client(identity="client/root")
+    journal.note("l", (1, 1, "lost", 77, "worker", 1, 0, "", ""))
+    journal.session_ended(EndedSession(77, b"", "worker", "10.0.0.7", 5000, 1, 1, "expired"))
+    assert "10.0.0.7" in str(log.mux.explain("l"))
+    root.do(0, "set_rules", "client/root", "", ["admin"], True)
+    root.do(0, "enforce_rules", True)
+    assert "10.0.0.7" not in str(log.mux.explain("l"))
