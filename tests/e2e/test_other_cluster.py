@@ -155,6 +155,9 @@ async def test_a_server_that_was_meant_to_join_begins_no_cluster(join: JoinConfi
 async def test_a_program_whose_url_leads_to_two_clusters_changes_neither(
     two: tuple[str, str],
 ) -> None:
+    for address in two:  # a server whose cluster has not begun cannot say which it is
+        async with folkmoot.open(f"folkmoot://{address}") as cluster:
+            await cluster.wait_ready(20)
     for _ in range(10):  # either may answer first
         with pytest.raises(OtherCluster, match="correct the list"):
             async with folkmoot.open(f"folkmoot://{two[0]},{two[1]}") as cluster:

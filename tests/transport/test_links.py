@@ -157,7 +157,7 @@ async def test_an_owner_that_stops_at_a_full_link_is_told_when_there_is_room_aga
         assert sent < total, "nobody has read yet"
         count = -(-total // len(piece))
         await pair.far_notes.until_frames(count)
-    assert most <= UNSENT_HIGH_BYTES + len(piece)
+    assert most <= UNSENT_HIGH_BYTES + 1.01 * len(piece), "TLS adds some bytes to each 16 KiB"
     assert len(pair.far_notes.frames) == count
 
 

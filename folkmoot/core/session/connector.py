@@ -89,6 +89,8 @@ class Connector:
         self._name = name
         self._token = token
         self._trial_until = NEVER
+        self._trial_rest_s = 0.0
+        """How long the trial is waited for once `_trial_until` has been noticed."""
 
     @property
     def is_greeted(self) -> bool:
@@ -190,8 +192,7 @@ class Connector:
         `may_move`: the session can go to the leader now without loss.
         """
         if self.trial is not None and now >= self._trial_until:
-            reason = f"no answer within {self.addresses.patience_with(self.trial):g} s"
-            self.drop(self.trial.number, reason, now)
+            self._lose_patience(self.trial, now)
         if now >= self.doubt.due_at:
             self._look(now)
         if now >= self._attempt_at(may_move=may_move):
@@ -303,9 +304,21 @@ class Connector:
     def _step(self, peer: Peer, now: float) -> None:
         """A server has come a step further; for the next it has time again."""
         if peer is self.trial:
-            self._trial_until = now + self.addresses.patience_with(peer)
+            patience_s = self.addresses.patience_with(peer)
+            # A check is waited for in two halves. If this process stands still, for a garbage
+            # collection say, that uses up only one, and a healthy server is not taken for silent.
+            self._trial_rest_s = patience_s / 2 if peer.is_check else 0.0
+            self._trial_until = now + patience_s - self._trial_rest_s
         else:
             self._settle(now)
+
+    def _lose_patience(self, trial: Peer, now: float) -> None:
+        """The trial has not come a step further: wait for the rest of its time, or give it up."""
+        if self._trial_rest_s:
+            self._trial_until, self._trial_rest_s = now + self._trial_rest_s, 0.0
+        else:
+            reason = f"no answer within {self.addresses.patience_with(trial):g} s"
+            self.drop(trial.number, reason, now)
 
     def _settle(self, now: float) -> None:
         """The present connection has come a step further: it is trusted anew."""

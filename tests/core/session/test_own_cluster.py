@@ -87,6 +87,15 @@ def test_silent_addresses_delay_the_session_and_are_not_held_against_the_server(
     assert client.trial, "from now on it owes an answer"
 
 
+def test_a_pause_of_the_clients_own_process_does_not_use_up_a_check() -> None:
+    client = greeted()
+    client.now += 5.0
+    client.wait(0.2)
+    assert (client.trial, sent(client)) == ("b", [])
+    client.trial_receives(*NOT_YOURS)
+    assert client.state_names == ["closed"]
+
+
 def test_an_address_that_was_silent_before_any_answered_is_checked_all_the_same() -> None:
     """Two clusters may start at the same time, while the client waits."""
     client = Driver(addresses=("a", "b"))
