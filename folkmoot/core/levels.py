@@ -29,6 +29,8 @@ import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from folkmoot.core.errors import ConfigError
+
 PROGRAM = ""
 PROGRAM_LEVEL = 1
 """The highest that this program knows."""
@@ -66,6 +68,15 @@ def lacking(levels: Levels, known: Levels) -> str:
             what = f"version {level} of machine {name!r}" if name else f"feature level {level}"
             return f"{what} is in force, and {own or 'none'} is known here"
     return ""
+
+
+def check_known(levels: Levels, known: Levels, where: str) -> None:
+    """Raise ConfigError where this program would read data otherwise than the one that wrote it."""
+    if lacks := lacking(levels, known):
+        raise ConfigError(
+            f"{where}: {lacks}. It was written by a later release, or with later machines: "
+            "use those"
+        )
 
 
 def forms(commands: Mapping[str, Sequence[Any]]) -> Iterator[tuple[str, int, bytes]]:

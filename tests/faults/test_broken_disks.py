@@ -20,6 +20,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import NodeConfig, StorageConfig
@@ -202,6 +203,25 @@ def test_a_full_disk_stops_the_server_before_it_acknowledges(
     roomy = tmp_path / "roomy"
     shutil.copytree(small_disk / "data", roomy)
     assert check_what_was_acknowledged(child.stdout, roomy) > 300
+
+
+def test_a_disk_that_has_become_read_only_serves_nobody_and_can_be_saved(
+    small_disk: Path, tmp_path: Path
+) -> None:
+    data, backup, back = str(small_disk / "data"), str(tmp_path / "backup"), str(tmp_path / "back")
+
+    async def add(directory: str) -> int:
+        async with folkmoot.open(directory) as cluster:
+            return await cluster.counter("hits").add(1)
+
+    subprocess.run(["mount", "-o", "remount,size=1g", str(small_disk)], check=True)
+    anyio.run(add, data)
+    subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
+    with pytest.raises(StorageError, match="Read-only file system"):
+        anyio.run(add, data)
+    assert app.run(["snapshot", "save", backup, "--data", data]) == 0
+    assert app.run(["snapshot", "restore", backup, "--embedded", "--data-dir", back]) == 0
+    assert anyio.run(add, back) == 2
 
 
 def test_a_write_that_the_system_refuses_stops_the_server(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ from folkmoot.core.client_frames import SMALL_BYTES_MAX
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError, StorageError
 from folkmoot.core.identity import Identity
-from folkmoot.core.levels import calls_of, lacking
+from folkmoot.core.levels import calls_of, check_known
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.founding import founded_alone, new_identity
@@ -269,12 +269,8 @@ class Server:
 
     def _check_members(self, present: Configuration) -> None:
         """Refuse a directory of a later release, and that of a cluster for an embedded node."""
-        config, lacks = self.config, lacking(present.levels, self._registry.levels)
-        if lacks:
-            raise ConfigError(
-                f"{lacks}: this data directory was written by a later release, or with later "
-                "machines, and is read by those only"
-            )
+        config = self.config
+        check_known(present.levels, self._registry.levels, "this data directory")
         others = sorted(present.members.keys() - {config.node_id})
         if config.is_embedded and others:
             raise ConfigError(

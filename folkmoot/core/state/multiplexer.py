@@ -35,7 +35,6 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
-    ConfigError,
     LimitExceeded,
     PermissionDenied,
     RemoteProtocolError,
@@ -43,7 +42,7 @@ from folkmoot.core.errors import (
     text_of,
 )
 from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import Levels, lacking
+from folkmoot.core.levels import Levels, check_known
 from folkmoot.core.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
 from folkmoot.core.state.commands import CommandRunner
@@ -356,7 +355,8 @@ class Multiplexer:
 
         In steps, one per record and one per `Items`; yields the number of items so far. Raises
         StorageCorrupt where bytes are no records, MachineMissing where a resource's type is not
-        registered, and MachineFault. `known` are faults to heed, there and in what is applied next.
+        registered, ConfigError where a later release wrote it, and MachineFault. `known` are faults
+        to heed, there and in what is applied next.
         """
         found = cls(registry, limits)
         restore = Restore(found.directory, found.sessions, found._deadlines, source, known)
@@ -377,10 +377,7 @@ class Multiplexer:
     def successor(self, source: SnapshotSource) -> Generator[int, None, Self]:
         """Make one from a snapshot, with the same machines and limits (see `restoring`)."""
         known = [*self.known_faults.values()]
-        found = yield from self.restoring(self._registry, self.limits, source, known)
-        # The entry that raised a level may be inside of the snapshot, and is then never applied.
-        self._check_levels(found.levels, f"the snapshot up to entry {found.index}")
-        return found
+        return (yield from self.restoring(self._registry, self.limits, source, known))
 
     def snapshot(self) -> bytes:
         """Encode the whole state, to compare servers: equal states, equal bytes.
@@ -427,16 +424,7 @@ class Multiplexer:
                 self.levels = fields.get("levels", {})
                 who = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
                 self._frame.applied.audited.append(Audited("members", "", who, index))
-        self._check_levels(self.levels, f"entry {index}")
-
-    def _check_levels(self, levels: Levels, where: str) -> None:
-        """Raise ConfigError where this program would apply entries otherwise than the others."""
-        lacks = lacking(levels, self._registry.levels)
-        if lacks:
-            raise ConfigError(
-                f"{where}: {lacks}. Start this server with the release, and the machines, "
-                "that the other members have"
-            )
+        check_known(self.levels, self._registry.levels, f"entry {index}")
 
     def _initialize(self, group: Group, index: int) -> None:
         self.sessions.floor = self.time

@@ -25,7 +25,7 @@ from folkmoot.core.errors import (
     text_of,
 )
 from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import Levels
+from folkmoot.core.levels import Levels, check_known
 from folkmoot.core.snapshot_data import ONE, Items, RecordKind, SnapshotSource
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
@@ -151,6 +151,9 @@ class Restore:
         self.levels = more[0] if more else {}
         if not is_dict_of(int, self.levels):
             raise TypeError(f"levels {self.levels!r:.80}")
+        # Before any machine sees a state of a form that it does not know, and is blamed for it.
+        where = f"the snapshot up to entry {self.index}"
+        check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
         self._sessions.policy = Policy.of(more[2:])
 

@@ -77,18 +77,21 @@ class DirectoryLock:
             # This file system locks files only.
 
     def _lock_file(self) -> None:
-        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
-        self._file = handle = os.open(self._root / _NAME, flags, 0o600)
+        # The system makes a failing disk read-only, and that is when its data is to be saved.
+        is_writable = not os.statvfs(self._root).f_flag & os.ST_RDONLY
+        flags = os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY
+        self._file = handle = os.open(self._root / _NAME, flags | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             if error.errno in _HELD:
                 raise self._held() from None
             raise
-        since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        holder = f"pid {os.getpid()} on {socket.gethostname()} since {since}\n"
-        os.ftruncate(handle, 0)
-        os.pwrite(handle, holder.encode(), 0)
+        if is_writable:
+            since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+            holder = f"pid {os.getpid()} on {socket.gethostname()} since {since}\n"
+            os.ftruncate(handle, 0)
+            os.pwrite(handle, holder.encode(), 0)
 
     def _close_file(self) -> None:
         if self._file is not None:

@@ -139,3 +139,12 @@ def test_nor_does_it_get_past_that_entry_by_a_snapshot() -> None:
     source = Mock(index=9, records=lambda: iter([(RecordKind.CORE, 0, core)]), items=tuple)
     with pytest.raises(ConfigError, match="version 2 of machine 'steps' is in force"):
         list(old.successor(source))
+
+
+def test_no_machine_is_given_the_state_of_a_later_version() -> None:
+    """Reproduces a server, and `snapshot restore`, that blamed the machine's `restore()`."""
+    core = encode_core(9, 0, Multiplexer(OLD, LimitsConfig()).sessions, 0, {"steps": 2}, 0)
+    records = [(RecordKind.CORE, 0, core), (RecordKind.RESOURCE, 1, b"of a new form")]
+    source = Mock(index=9, records=lambda: iter(records), items=tuple)
+    with pytest.raises(ConfigError, match=r"1 is known here\. It was written by a later release"):
+        list(Multiplexer.restoring(OLD, LimitsConfig(), source))
