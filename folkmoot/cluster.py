@@ -668,7 +668,12 @@ class Cluster:
         if row is None:
             return False
         with suppress(ResourceDeleted):  # by another, or because nobody used it any more
-            await directory.command(Directory.delete, row[1], timeout=left.seconds())
+            while ahead := await directory.command(
+                Directory.delete, row[1], timeout=left.seconds()
+            ):
+                # Its tokens are ahead of the log: let that catch up, by commands that do nothing.
+                for _ in range(min(ahead - 1, 100)):
+                    directory.send(Directory.choice_over, 0).abandon()
         return True
 
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:

@@ -108,6 +108,7 @@ _ANOTHER = (
     "is it running? `folkmoot up` starts a cluster here, to try things out; --url or FOLKMOOT_URL "
     "names another"
 )
+_RELEASES = "the servers run another release: use its command line, and see docs/upgrading.md"
 
 # First match wins: a class stands above its base.
 _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
@@ -200,7 +201,9 @@ def failure_of(error: BaseException) -> Failure | None:
             for kind, exit_code, hint in _TABLE:
                 if isinstance(leaf, kind):
                     message = Exception.__str__(leaf)
-                    return Failure(exit_code, leaf.code, message, leaf.hint or hint, leaf.applied)
+                    # By its words: they are those of a server, which may be of an older release.
+                    own = _RELEASES if "speaks protocol version" in message else leaf.hint
+                    return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:
         # By name: its module has much to import, only to say this.
         if any(kind.__name__ == "MachineFault" for kind in type(leaf).__mro__):

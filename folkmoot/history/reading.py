@@ -42,7 +42,8 @@ class _Cluster:
         for call in directory.effective("take_over"):
             call.session.took_over_at = min(call.session.took_over_at, call.index)
         for call in directory.effective("delete"):
-            if resource := self.by_id.get(call.arg(0)):
+            is_put_off = type(call.output) is int
+            if not is_put_off and (resource := self.by_id.get(call.arg(0))):
                 resource.calls.append(attrs.evolve(call, name=DELETED, args=()))
         for call, resource_id, token in self.fenced:
             if call.is_answered and not call.error and (resource := self.by_id.get(resource_id)):

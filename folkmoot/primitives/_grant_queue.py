@@ -131,8 +131,8 @@ class GrantQueue:
         self.held = 0
         self.holders: dict[int, Claim] = self.tokens.held if tokens is None else {}
         """By token, in the order in which they were granted."""
-        self.inherited: dict[tuple[int, int], dict[int, Claim]] | None = None
-        """Those of them that were handed over, and that no task has asked for yet: by session and
+        self.inherited: dict[int, dict[int, dict[int, Claim]]] | None = None
+        """Those of them that were handed over, and that no task has asked for yet: by session, by
         part, and by token.
         """
         self._ranks: SortedKeys[tuple[int, int, int]] = SortedKeys()
@@ -312,7 +312,7 @@ class GrantQueue:
         self, context: Context, request: int, part: int, value: bytes, ttl_ms: int
     ) -> Claim | None:
         """Let a task of the calling session have what was handed over to that, if there is such."""
-        mine = (self.inherited or {}).get((context.session, part))
+        mine = self._inherited_parts(context.session).get(part)
         is_new = self.find(context.session, request) is None
         if not mine or not is_new or not context.lives(context.session, request):
             return None
@@ -331,15 +331,30 @@ class GrantQueue:
     def inherited_by(self, session: int) -> list[Claim]:
         """Return what was handed over to a session, and no task of it has asked for yet."""
         # By token: the order of the keys of `inherited` is another one after a restore.
-        found = (self.inherited or {}).items()
-        claims = (one for (heir, _), mine in found if heir == session for one in mine.values())
+        claims = (one for mine in self._inherited_parts(session).values() for one in mine.values())
         return sorted(claims, key=attrgetter("token"))
+
+    def has_inherited(self, session: int) -> bool:
+        """Say whether there is any such."""
+        return bool(self._inherited_parts(session))
+
+    def _inherited_parts(self, session: int) -> dict[int, dict[int, Claim]]:
+        return self.inherited.get(session, {}) if self.inherited else {}
+
+    def offer(self, context: Context, session: int) -> None:
+        """Keep all that a session holds for its heir: also what it has never asked for."""
+        claims = self._claims.get(session, {}).values()
+        context.worked(len(claims))
+        for claim in self.inherited_by(session):
+            context.clear_deadline(_heir_key(claim))
+        if any(claim.token for claim in claims):
+            context.note("offered", session)
 
     def give_inherited(self, context: Context, session: int) -> list[Claim]:
         """Give what was handed over to a session to its tasks that wait already; return those."""
         given = []
         for claim in self.of_session(session) if self.inherited else ():
-            mine = self.inherited.get((session, claim.part)) if self.inherited else None
+            mine = self._inherited_parts(session).get(claim.part)
             if mine and not claim.token and context.lives(session, claim.request):
                 inherited = next(iter(mine.values()))
                 self.remove(context, inherited)
@@ -354,10 +369,12 @@ class GrantQueue:
         """End a claim, waiting or holding. Grants nothing: `grant_next` comes next."""
         if claim.token:
             if claim.until == INHERITED and self.inherited is not None:
-                key = claim.session, claim.part
-                del self.inherited[key][claim.token]
-                if not self.inherited[key]:
-                    del self.inherited[key]
+                parts = self.inherited[claim.session]
+                del parts[claim.part][claim.token]
+                if not parts[claim.part]:
+                    del parts[claim.part]
+                if not parts:
+                    del self.inherited[claim.session]
                 context.clear_deadline(_heir_key(claim))
             if claim.ttl_ms and claim.until is None:
                 context.clear_deadline(_holding_key(claim))
@@ -485,7 +502,8 @@ class GrantQueue:
         self.tokens.held[claim.token] = claim
         if claim.until == INHERITED:
             self.inherited = self.inherited or {}
-            self.inherited.setdefault((claim.session, claim.part), {})[claim.token] = claim
+            parts = self.inherited.setdefault(claim.session, {})
+            parts.setdefault(claim.part, {})[claim.token] = claim
 
     def _check_room(self) -> None:
         """Raise LimitExceeded unless one more may wait, or hold beside others."""

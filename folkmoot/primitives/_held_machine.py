@@ -21,10 +21,11 @@ back when that is done. So nobody else has it before.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Annotated, Any, TypedDict
 
-from folkmoot.core.errors import NotHeld
+from folkmoot.core.errors import LimitExceeded, NotHeld
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
 from folkmoot.core.state.signature import DURATION_MAX_MS, Between, Size
 from folkmoot.primitives._grant_queue import HEIR, INHERITED, Claim, GrantQueue
@@ -98,7 +99,8 @@ class HeldMachine(WatchedMachine):
             self._give_up_inherited(context)
             if claim is not None:
                 return 0  # an event has said so, if it is granted by now
-            claim = self._grants.claim(context, request, timeout_ms, **how)
+            with suppress(LimitExceeded):  # waiters have taken the room, which cannot be undone
+                claim = self._grants.claim(context, request, timeout_ms, **how)
         if claim is None or not claim.token:
             return 0
         self.granted(context, [claim])
@@ -198,6 +200,14 @@ class HeldMachine(WatchedMachine):
         elif key != _NEXT:
             self._grants.on_deadline(context, key)
         self.grant_next(context)
+
+    def keeps_open(self, context: Context, session: int) -> bool:
+        """Say whether something was handed over to the session: no proxy knows of that yet."""
+        return self._grants.has_inherited(session)
+
+    def session_offered(self, context: Context, session: int) -> None:
+        """Keep what the session holds for as long as it lives."""
+        self._grants.offer(context, session)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Give to another session what one holds; what it was asked to give back, to the next."""

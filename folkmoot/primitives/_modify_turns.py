@@ -35,7 +35,7 @@ _HOLDERS: WeakKeyDictionary[anyio.Lock, object] = WeakKeyDictionary()
 @asynccontextmanager
 async def turn(resource: ResourceHandle, key: str, left: Budget) -> AsyncIterator[None]:
     """Be the only task of this client that changes the key: first come, first served."""
-    resource.client.check_alone(f"to modify what {resource!r} has")
+    resource.client.check_alone(f"modifying {resource.type_name} {resource.name!r}")
     turns = _TURNS.setdefault(resource, WeakValueDictionary())
     lock = turns.get(key)
     if lock is None:

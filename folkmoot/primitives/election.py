@@ -50,7 +50,7 @@ from folkmoot.primitives._guarded_grant import (
     check_function,
 )
 from folkmoot.primitives._held import held_words
-from folkmoot.primitives._options import ReadOptions
+from folkmoot.primitives._options import Budget, ReadOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
@@ -338,12 +338,14 @@ class Election(Proxy, Generic[V]):
         """
         number = None if candidate is None else _number(candidate)
         holding = self._claims.held()
-        is_unguarded = holding is not None and holding.task is None
-        count = await self._resource.command(ElectionMachine.resign, number, True, timeout=timeout)
-        if holding and is_unguarded and holding.answer and number in (None, holding.answer[0]):
-            holding.revoke(Ending("resigned"))
-            if holding.task is None:  # no body has to end first, so the next read shows it
-                with anyio.move_on_after(_RELEASE_S), suppress(FolkmootError):
+        left, call = Budget(timeout), self._resource.send(ElectionMachine.resign, number, True)
+        count = await call.wait(left.seconds())
+        if holding is not None and holding.answer and number in (None, holding.answer[0]):
+            is_unguarded = holding.task is None
+            holding.revoke(Ending("resigned", call.index))  # its event comes behind the answer
+            if is_unguarded:  # no body has to end first, so the next read shows it
+                wait_s = _RELEASE_S if (left_s := left.seconds()) is None else left_s
+                with anyio.move_on_after(min(wait_s, _RELEASE_S)), suppress(FolkmootError):
                     await holding.send_withdraw().wait()
         return count
 

@@ -49,6 +49,13 @@ def test_exit_codes_are_an_interface(kind: type[errors.FolkmootError], code: Exi
     assert failure.exit_code == code
 
 
+def test_servers_of_another_release_are_not_said_to_be_missing() -> None:
+    error = errors.ConnectionLost("a:1: the client speaks protocol version 2, this server 1")
+    failure = failure_of(error)
+    assert failure is not None
+    assert "another release" in failure.hint
+
+
 def test_safe_to_repeat_means_not_applied() -> None:
     for kind in errors.BY_CODE.values():
         failure = failure_of(instance(kind))

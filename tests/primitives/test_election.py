@@ -19,6 +19,7 @@ from folkmoot.core.errors import (
     SessionExpired,
     UsageError,
 )
+from folkmoot.primitives._grant_queue import GrantQueue
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.election import Elected, Proclaimed, Term, Vacant
 from tests.primitives.rig import election, rig
@@ -362,3 +363,16 @@ async def test_a_term_without_a_body_is_over_when_resign_returns() -> None:
             async with cluster.transaction() as together:
                 together.do(proxy.resign)
             assert not term.held
+
+
+async def test_a_body_is_cancelled_when_resign_returns_though_the_event_is_late(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(GrantQueue, "revoke", lambda *_: None)
+    async with folkmoot.open("memory://") as cluster:
+        proxy = cluster.election("e")
+        with pytest.raises(LeadershipLost) as lost:
+            async with proxy.lead() as term:
+                await proxy.resign()
+                assert not term.held
+        assert (lost.value.cause, lost.value.index > 0) == ("resigned", True)

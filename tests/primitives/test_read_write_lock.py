@@ -7,6 +7,7 @@ from __future__ import annotations
 import anyio
 import pytest
 
+import folkmoot
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import LockLost, LockTimeout, UsageError
 from folkmoot.primitives.read_write_lock import ReadWriteLock
@@ -108,3 +109,23 @@ async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for() -> None:
         await first.release()
         with pytest.raises(UsageError, match="would wait for itself"):
             await mine.acquire_write()
+
+
+async def test_tokens_go_on_rising_behind_a_deletion() -> None:
+    """Many are granted in one entry, so their tokens are ahead of the log."""
+    tokens: list[int] = []
+    async with folkmoot.open("memory://") as cluster:
+        lock = cluster.read_write_lock("doc")
+
+        async def read() -> None:
+            tokens.append((await lock.acquire_read()).token)
+
+        writer = await lock.acquire_write()
+        async with anyio.create_task_group() as tasks:
+            for _ in range(300):
+                tasks.start_soon(read)
+            while (await lock.describe()).waiting < 300:
+                pass
+            await writer.release()
+        assert await cluster.delete("doc")
+        assert (await cluster.read_write_lock("doc").acquire_write()).token > max(tokens)

@@ -90,3 +90,42 @@ def test_nothing_that_the_heir_says_breaks_what_it_has_not_asked_for() -> None:
     new.close()
     assert not log.faults
     assert log.query(room, "describe")["held"] == 0
+
+
+def test_what_was_taken_over_stays_when_a_proxy_of_that_name_is_dropped() -> None:
+    log, new, room, take = offered()
+    log.batch(new.group(take))
+    assert new.do(0, "close", [room]) == [room]
+    assert log.query(room, "describe")["held"] == 3
+    assert new.do(room, "release", new.do(room, "acquire", 1, 0, 3)) is None
+    assert new.do(0, "close", [room]) is None
+
+
+def test_what_was_taken_over_and_is_offered_again_stays_as_long_as_that_offer() -> None:
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open() as a, folkmoot.open() as b, folkmoot.open() as c:
+            await a.lock("x").acquire()
+            async with a.hand_over() as first:
+                await b.take_over(first, within=10)
+            async with b.hand_over(within=30) as second:
+                await anyio.sleep(20)
+            assert (await c.lock("x").describe()).holder is not None
+            assert await c.take_over(second) == ["x"]
+            await c.lock("x").acquire(timeout=0)
+
+    simulate(main)
+
+
+def test_an_heir_that_finds_no_room_does_not_break_the_semaphore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """What it has in another part goes to who waits, and they are the last that may hold."""
+    monkeypatch.setattr("folkmoot.primitives._grant_queue.HOLDERS_MAX", 4)
+    log, new, room, take = offered()
+    other = log.client("other")
+    other.open("room", "semaphore", permits=5)
+    for request in range(1, 5):
+        other.do(room, "acquire", request, None, 1)
+    log.batch(new.group(take))
+    assert new.do(room, "acquire", 1, 0, 1) == 0
+    assert log.query(room, "describe")["holding"] == 4

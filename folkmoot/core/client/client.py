@@ -436,7 +436,10 @@ class Client:
         core = self.core
         self._check()
         if self.collector is not None:
-            raise UsageError(f"{call.target!r}: a read cannot be done together with commands")
+            raise UsageError(
+                f"{call.target!r}: a read cannot be done together with commands. Read before, and "
+                "let a condition such as if_version= guard the write"
+            )
         if len(core.reads.queued) >= self.config.outbox_max:
             raise self._overloaded(len(core.reads.queued))
         if len(call.body) > SMALL_BYTES or not call.target.id:

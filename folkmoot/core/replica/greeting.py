@@ -155,7 +155,7 @@ class Greeting:
         info, theirs = _introduced(node_id, cluster_id, told)
         own = self._standing.identity
         text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
-        refusal = f"{text}: check the addresses"
+        refusal = f"{text}: an address is wrong, or it was refused there and tries the others"
         if own.is_founded and theirs.is_founded and node_id != own.node_id:
             self._check_member(theirs)
             return Met(theirs.node_id, info, False, told, refusal)

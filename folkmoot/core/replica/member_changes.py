@@ -177,11 +177,14 @@ class MemberChanges:
             for name, level in levels.items()
             if level != present.levels.get(name)
         ]
-        raised += [
-            f"other commands of machine {name!r}"
+        changed = [
+            repr(name)
             for name, listed in sorted(calls.items())
             if listed != present.calls.get(name) and levels.get(name) == present.levels.get(name)
         ]
+        if changed:
+            kind = "machine" if len(changed) == 1 else "the machines"
+            raised.append(f"other commands of {kind} {', '.join(changed)}")
         text = f"all members know {', '.join(raised)}: in force from now on" if raised else ""
         return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 

@@ -183,8 +183,10 @@ class PeerLink:
 
     async def _keep(self, transport: Transport, rng: random.Random) -> None:
         delay, delay_max = RECONNECT_S
+        cause = ""
         while True:
             self._down, is_there = anyio.Event(), False
+            is_guess = bool(cause) and self.address not in self.places
             try:
                 with anyio.fail_after(CONNECT_TIMEOUT_S):
                     self.link = await transport.connect(
@@ -201,8 +203,10 @@ class PeerLink:
                 why = self.refused or f"{self.address} closes the connection"
                 if not self.refused:
                     delay, is_there = RECONNECT_S[0], True
+            if is_there or not is_guess:  # the answer at another member's address explains nothing
+                cause = why
             if self.owner.standing.founding is None:  # else that says whom it waits for
-                self._absence.goes_on(why, time.monotonic())
+                self._absence.goes_on(cause, time.monotonic())
             if not is_there:
                 self._try_another()
             await anyio.sleep(delay * (0.5 + rng.random() / 2))

@@ -481,8 +481,8 @@ class EntryContext(ReadContext):
         return answer
 
     def ask(self, resource: Resource, question: str, *args: object, answer: Callable[..., T]) -> T:
-        """Ask a machine something that changes nothing; an empty answer where it fails, which
-        breaks it.
+        """Ask a machine for a property, or by a method that changes nothing; an empty answer where
+        it fails, which breaks it.
 
         `resource` is the one that was asked, then: the caller puts its own back.
         """
@@ -491,7 +491,8 @@ class EntryContext(ReadContext):
             if self.known:
                 self.heed(resource, call_of(question, args))
             self.withhold()
-            return answer(getattr(resource.machine, question)(*args))
+            found = getattr(resource.machine, question)
+            return answer(found(*args) if callable(found) else found)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(question, args), error)
             return answer()

@@ -410,6 +410,9 @@ class Machine:
         timeout was over, this is called in a later batch.
         """
 
+    def session_offered(self, context: Context, session: int) -> None:
+        """A session has offered what it holds: `hand_over` is to come, or else its end."""
+
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Give to another session what one holds here, which ends behind this: under new tokens,
         and until that log time, if nobody asks for it there. What is not given away ends with it.
@@ -453,7 +456,7 @@ class Machine:
     def stays_until(self) -> int:
         """The index up to which it is not removed, though it is idle: fencing tokens may run ahead
         of the log, and those of a new machine begin with its index. Also for settings that a new
-        one might lack.
+        one might lack. Nor is it deleted before, if that index is near.
         """
         return 0
 
@@ -536,7 +539,10 @@ class Registry:
                     raise UsageError(f"{kind.__name__}.{method} is {getattr(kind, method)!r}")
             if kind.type_name in machines:
                 other = machines[kind.type_name].__name__
-                raise UsageError(f"{kind.__name__} and {other} are both {kind.type_name!r}")
+                raise UsageError(
+                    f"{kind.__name__} and {other} are both {kind.type_name!r}: give yours another "
+                    "type_name. If 0.1.0 has stored such resources, read docs/upgrading.md first"
+                )
             _check_retention(kind)
             _check_actions(kind)
             machines[kind.type_name] = kind

@@ -80,7 +80,7 @@ class Quotas:
         return {
             "sessions": self._sessions.count_charged_to(identity),
             "resources": self.created[identity],
-            "bytes": sum(map(_stored_bytes, self._counted(identity))),
+            "bytes": sum(map(stored_bytes, self._counted(identity))),
             "watches": sum(self._watches(identity)),
         }
 
@@ -120,28 +120,28 @@ class Quotas:
         if stores:
             self._check_bytes(context, resource)
         elif self._sum is not None and resource is not None and self._counts(identity, resource):
-            used = self._sum.others_bytes + _stored_bytes(self._sum.resource)
-            self._sum = _Sum(resource, used - _stored_bytes(resource))  # it may give some back
+            used = self._sum.others_bytes + stored_bytes(self._sum.resource)
+            self._sum = _Sum(resource, used - stored_bytes(resource))  # it may give some back
 
     def _check_bytes(self, context: EntryContext, resource: Resource | None) -> None:
         """Refuse a write, or let its resource count for the writer; None: it will be new."""
         identity = context.identity
         if self._sum is None:
             context.count_work(len(self._charged.get(identity, ())) // _PER_WORK)
-            used = sum(map(_stored_bytes, self._counted(identity)))
+            used = sum(map(stored_bytes, self._counted(identity)))
         else:
-            used = self._sum.others_bytes + _stored_bytes(self._sum.resource)
+            used = self._sum.others_bytes + stored_bytes(self._sum.resource)
         self._sum = None
         if resource is None or self._counts(identity, resource):
             self.check(identity, "bytes", used)
         else:
-            used += _stored_bytes(resource)
+            used += stored_bytes(resource)
             self.check(identity, "bytes", used)
             self._changes.touch_record(resource)
             resource.writers += (identity,)
             self._charged.setdefault(identity, set()).add(resource)
         if resource is not None:
-            self._sum = _Sum(resource, used - _stored_bytes(resource))
+            self._sum = _Sum(resource, used - stored_bytes(resource))
 
     def _counted(self, identity: str) -> list[Resource]:
         return [one for one in self._charged.get(identity, ()) if self._counts(identity, one)]
@@ -169,7 +169,8 @@ def _watches_of(resource: Resource, session_id: int) -> int:
     return int(machine.watches_of(session_id) + waits)
 
 
-def _stored_bytes(resource: Resource) -> int:
+def stored_bytes(resource: Resource) -> int:
+    """Return what a resource's machine says that it stores."""
     try:
         return int(resource.machine.stored_bytes)
     except Exception:  # noqa: BLE001 - a user's machine must not stop the server here

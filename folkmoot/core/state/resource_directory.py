@@ -57,7 +57,7 @@ from folkmoot.core.state.machine import (
 from folkmoot.core.state.machine_faults import BrokenMachine, FailingName, broken
 from folkmoot.core.state.policy import CLIENT
 from folkmoot.core.state.policy_commands import PolicyCommands
-from folkmoot.core.state.quotas import Quotas
+from folkmoot.core.state.quotas import Quotas, stored_bytes
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
@@ -82,6 +82,12 @@ OFFERED_MAX_MS = 600_000
 """It waits no longer for that one."""
 OPENED_MAX = 100_000
 """Resources that a session may have open. All of them hear so when it ends."""
+AHEAD_MAX = 100_000
+"""A deletion waits for so many entries at most: a machine may want to stay for ever."""
+SEARCH_WORK_MAX = 20_000
+"""The work (see TOLD_MAX) after which the search for a deadlock is given up."""
+WALK_WORK_MAX = 500
+"""What it counts at most that a machine goes through its claims: 1 for each KiB that it stores."""
 CONSTRUCTOR = "__init__()"
 """The call that fails where a machine refuses its configuration."""
 DIFFERENCES_MAX = 10
@@ -181,11 +187,20 @@ class Directory(PolicyCommands):
     @command
     @frees
     @needs("delete")
-    def delete(self, context: EntryContext, resource_id: int) -> None:
-        """Delete a resource and all that is in it; tell the sessions that have it open."""
+    def delete(self, context: EntryContext, resource_id: int) -> int | None:
+        """Delete a resource and all that is in it; tell the sessions that have it open.
+
+        While its fencing tokens are ahead of the log, the next resource of that name would draw
+        lower ones. Then nothing is done, and the answer is how many more entries it takes.
+        """
         resource = self.resources.get(resource_id)
         if resource is None:
             raise deleted(resource_id)
+        if resource.fault is None and not context.is_first_release:
+            ahead = context.ask(resource, "stays_until", answer=int) - context.index
+            context.resource = self.itself
+            if 0 < ahead <= AHEAD_MAX or resource.fault is not None:
+                return max(ahead, 1)
         context.publish_for(resource, sorted(resource.sessions), "deleted")
         context.note("deleted", context.session)
         context.audit("deleted", name=resource.name)
@@ -193,6 +208,7 @@ class Directory(PolicyCommands):
             self._changes.ledger.deleted.append(resource_id)
         context.count_work(self._deadlines.count(resource_id))
         self.remove(resource)
+        return None
 
     @command
     @frees
@@ -221,11 +237,7 @@ class Directory(PolicyCommands):
         for resource_id in sorted(session.opened.keys() - kept)[:OFFERED_MAX]:
             self._leave(context, session, session.opened[resource_id])
         for resource_id in kept if session.heir is None else ():
-            resource = context.resource = session.opened[resource_id]
-            # Who may only read holds nothing, and must not write the resource's history.
-            action = type(resource.machine).action
-            if self._sessions.policy.allows(context.identity, action, resource.name):
-                context.note("offered", session.id)
+            context.call_aside(session.opened[resource_id], "session_offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
         session.timeout_ms = max(session.timeout_ms, min(within_ms, OFFERED_MAX_MS))
@@ -293,9 +305,8 @@ class Directory(PolicyCommands):
             raise LimitExceeded("so many wait and hold something that no deadlock is looked for")
         self._changes.touch_session(session)
         tasks.add(session, task)
-        links = tasks.circle(
-            task, partial(self._is_before, context), partial(self._held_up, context)
-        )
+        held_up = partial(self._held_up, context, context.told + SEARCH_WORK_MAX)
+        links = tasks.circle(task, partial(self._is_before, context), held_up)
         if links:
             tasks.remove(session, number)
             context.resource = self.resources[links[0][0]]
@@ -701,15 +712,17 @@ class Directory(PolicyCommands):
     def _held_up(
         self,
         context: EntryContext,
+        told_max: int,
         resource_id: int,
         waiting: Sequence[Claim],
         others: Sequence[Claim],
     ) -> Collection[Claim]:
-        """Ask a resource who waits in vain while others stay."""
+        """Ask a resource who waits in vain while others stay; nobody, if the search is given up."""
         context.count_work(LOSS + len(waiting) + len(others))
         resource = self.resources.get(resource_id)
-        if resource is None:
+        if resource is None or context.told > told_max:
             return ()
+        context.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
         found: set[Claim] = context.ask(resource, "held_up", waiting, others, answer=set)
         context.resource = self.itself
         return found

@@ -272,6 +272,19 @@ def test_a_large_knot_costs_little() -> None:
     assert max(costs) < 30_000
 
 
+def test_a_search_through_long_queues_is_given_up() -> None:
+    """Reproduces servers that stood still for seconds: walking a queue counted as no work."""
+    world = World(1)
+    client = world.clients[0]
+    locks = [client.open(f"lock {number}", "lock") for number in range(100)]
+    for lock in locks:
+        client.low_water, client.event_index = client.sequence, world.log.mux.index
+        claims = [[lock, "acquire", [request, 1 << 20]] for request in range(1, 1000)]
+        world.log.batch(client.group(*claims, [lock, "acquire", [1000, None]]))
+    named = [[lock, 1000] for lock in locks], [[lock, 1] for lock in locks]
+    assert steps_of(world, partial(world.do, client, 0, "blocked", 1, *named)) < 400_000
+
+
 def test_more_than_can_be_noted() -> None:
     world = World(2)
     world.take(world.tasks[0], ["a"], lambda _: [])

@@ -23,7 +23,7 @@ def test_only_who_has_the_secret_and_the_same_identity_takes_over_what_was_offer
     assert log.replay().digest() == log.mux.digest()
 
 
-def test_an_offer_is_noted_once_and_only_of_who_may_hold_something() -> None:
+def test_an_offer_is_noted_once_and_only_of_who_holds_something() -> None:
     """Else a reader could forge a lock's history, and push the true one out."""
     log = Log(registry=Registry.of(BUILTIN_MACHINES))
     holder, reader = log.client(identity="client/a"), log.client(identity="client/b")
@@ -34,10 +34,15 @@ def test_an_offer_is_noted_once_and_only_of_who_may_hold_something() -> None:
         root.do(0, "set_rules", who, "", [action], True)
     root.do(0, "enforce_rules", True)
     holder.do(lock, "acquire", 1, None)
-    for client in (reader, holder, holder):
+    waiter = log.client(identity="client/a")
+    waiter.do(waiter.open("l", "lock"), "acquire", 1, None)
+    for client in (reader, waiter, holder, holder):
         client.do(0, "offer", hash_secret(SECRET), 5000, [lock])
     told = log.mux.journal.explain("l")["happenings"]
-    assert [one[2:4] for one in told] == [("granted", holder.id), ("offered", holder.id)]
+    assert [one[2:4] for one in told if one[2] != "waits"] == [
+        ("granted", holder.id),
+        ("offered", holder.id),
+    ]
 
 
 def test_under_access_rules_a_history_does_not_tell_where_clients_were() -> None:
