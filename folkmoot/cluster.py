@@ -672,7 +672,7 @@ class Cluster:
                 Directory.delete, row[1], timeout=left.seconds()
             ):
                 # Its tokens are ahead of the log: let that catch up, by commands that do nothing.
-                for _ in range(min(ahead - 1, 100)):
+                for _ in range(min(ahead - 1, 100, self._client.config.outbox_max // 2)):
                     directory.send(Directory.choice_over, 0).abandon()
         return True
 

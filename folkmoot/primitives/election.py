@@ -340,7 +340,9 @@ class Election(Proxy, Generic[V]):
         holding = self._claims.held()
         left, call = Budget(timeout), self._resource.send(ElectionMachine.resign, number, True)
         count = await call.wait(left.seconds())
-        if holding is not None and holding.answer and number in (None, holding.answer[0]):
+        if not count or holding is None or (holding.task is not None and holding.released):
+            return count  # a body goes on whose term a transaction has given back
+        if holding.answer and number in (None, holding.answer[0]):
             is_unguarded = holding.task is None
             holding.revoke(Ending("resigned", call.index))  # its event comes behind the answer
             if is_unguarded:  # no body has to end first, so the next read shows it

@@ -145,6 +145,9 @@ class MachineHarness:
     def hand_over(self, session: int, heir: int) -> None:
         """Have another session take over what one holds, for 50 ms if nobody asks for it."""
         self.index += 1
+        self.session = 0
+        self.machine.session_offered(self, session)
+        self.index += 1
         self.session = heir
         self.machine.hand_over(self, session, heir, self.time + 50)
 

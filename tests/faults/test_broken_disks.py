@@ -205,8 +205,9 @@ def test_a_full_disk_stops_the_server_before_it_acknowledges(
     assert check_what_was_acknowledged(child.stdout, roomy) > 300
 
 
+@pytest.mark.parametrize("has_lock_file", [True, False])
 def test_a_disk_that_has_become_read_only_serves_nobody_and_can_be_saved(
-    small_disk: Path, tmp_path: Path
+    small_disk: Path, tmp_path: Path, has_lock_file: bool
 ) -> None:
     data, backup, back = str(small_disk / "data"), str(tmp_path / "backup"), str(tmp_path / "back")
 
@@ -216,6 +217,8 @@ def test_a_disk_that_has_become_read_only_serves_nobody_and_can_be_saved(
 
     subprocess.run(["mount", "-o", "remount,size=1g", str(small_disk)], check=True)
     anyio.run(add, data)
+    if not has_lock_file:
+        Path(data, "LOCK").unlink()
     subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
     with pytest.raises(StorageError, match="Read-only file system"):
         anyio.run(add, data)

@@ -376,3 +376,12 @@ async def test_a_body_is_cancelled_when_resign_returns_though_the_event_is_late(
                 await proxy.resign()
                 assert not term.held
         assert (lost.value.cause, lost.value.index > 0) == ("resigned", True)
+
+
+async def test_a_resignation_behind_a_release_cancels_nothing() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        proxy = cluster.election("e")
+        async with proxy.lead() as term, anyio.create_task_group() as tasks:
+            tasks.start_soon(proxy.resign)
+            async with cluster.transaction() as together:
+                together.do(term.release)

@@ -114,7 +114,7 @@ async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for() -> None:
 async def test_tokens_go_on_rising_behind_a_deletion() -> None:
     """Many are granted in one entry, so their tokens are ahead of the log."""
     tokens: list[int] = []
-    async with folkmoot.open("memory://") as cluster:
+    async with folkmoot.open("memory://", config=folkmoot.ClientConfig(outbox_max=50)) as cluster:
         lock = cluster.read_write_lock("doc")
 
         async def read() -> None:
@@ -122,10 +122,10 @@ async def test_tokens_go_on_rising_behind_a_deletion() -> None:
 
         writer = await lock.acquire_write()
         async with anyio.create_task_group() as tasks:
-            for _ in range(300):
+            for count in range(1, 301):
                 tasks.start_soon(read)
-            while (await lock.describe()).waiting < 300:
-                pass
+                while (await lock.describe()).waiting < count:
+                    pass
             await writer.release()
         assert await cluster.delete("doc")
         assert (await cluster.read_write_lock("doc").acquire_write()).token > max(tokens)

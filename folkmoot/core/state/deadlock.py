@@ -39,8 +39,6 @@ ALL_MAX = 500_000
 """Claims that all may name: some 100 MB."""
 REACHED_MAX = 1000
 """Tasks that are looked at for a new one."""
-COMPARED_MAX = 20_000
-"""Claims that are compared for it: some 10 ms."""
 LINKS_MAX = 10
 """So much of a circle is told."""
 
@@ -53,6 +51,8 @@ IsBefore = Callable[[int, Claim, list[Claim]], bool]
 """Says of a resource whether a claim is before one of those that wait there."""
 HeldUp = Callable[[int, list[Claim], list[Claim]], Collection[Claim]]
 """Says of a resource which claims that wait there are not granted while others stay."""
+Affords = Callable[[int], bool]
+"""Counts that so many claims are gone through, and says whether the search may go on."""
 
 
 @attrs.frozen(eq=False)
@@ -158,7 +158,7 @@ class BlockedTasks:
                     del index[resource_id]
 
     def circle(
-        self, task: BlockedTask, is_before: IsBefore, held_up: HeldUp
+        self, task: BlockedTask, is_before: IsBefore, held_up: HeldUp, affords: Affords
     ) -> list[tuple[int, BlockedTask]]:
         """Return why a task that was added would never go on; empty if it may.
 
@@ -168,17 +168,19 @@ class BlockedTasks:
         if not any(
             is_before(resource_id, (task.session, request), list(self._waiting[resource_id]))
             for resource_id, request in task.in_the_way
-            if resource_id in self._waiting
+            if resource_id in self._waiting and affords(0)
         ):
             return []  # nobody waits for what it has
-        knot = _Knot(self._reached_from(task), held_up)
+        knot = _Knot(self._reached_from(task, affords), held_up, affords)
         knot.loosen()
         return knot.links_from(task)
 
-    def _reached_from(self, task: BlockedTask) -> list[BlockedTask]:
+    def _reached_from(self, task: BlockedTask, affords: Affords) -> list[BlockedTask]:
         """Return a task and all that it can be waiting for; none where these are too many."""
         reached, seen = {task: None}, set[int]()
         for one in _growing(reached):
+            if not affords(one.size):
+                return []
             for resource_id in [where for where, _ in one.waits if where not in seen]:
                 seen.add(resource_id)
                 beside = self._claims.get(resource_id, {})
@@ -201,9 +203,10 @@ def _growing(found: dict[BlockedTask, None]) -> Iterator[BlockedTask]:
 class _Knot:
     """Tasks that may be waiting for each other, until those are struck out who are not."""
 
-    def __init__(self, tasks: Sequence[BlockedTask], held_up: HeldUp) -> None:
+    def __init__(self, tasks: Sequence[BlockedTask], held_up: HeldUp, affords: Affords) -> None:
         self._tasks = dict.fromkeys(tasks)
         self._ask = held_up
+        self._affords = affords
         self._claims: dict[int, dict[Claim, BlockedTask]] = {}
         self._waiting: dict[int, dict[Claim, BlockedTask]] = {}
         self._held_up: dict[int, Collection[Claim]] = {}
@@ -216,12 +219,11 @@ class _Knot:
 
     def loosen(self) -> None:
         """Strike out who gets what he waits for, until none is left that does."""
-        compared, doubtful = 0, dict.fromkeys(self._waiting)
+        doubtful = dict.fromkeys(self._waiting)
         while doubtful:
             resource_id, _ = doubtful.popitem()
             waiting, claims = self._waiting[resource_id], self._claims.get(resource_id, {})
-            compared += len(waiting) + len(claims)
-            if compared > COMPARED_MAX:
+            if not self._affords(sum(len(task.waits) for task in waiting.values())):
                 self._tasks.clear()
                 return
             found = self._ask(resource_id, list(waiting), list(claims)) if claims else ()
@@ -261,7 +263,8 @@ class _Knot:
         )
         others, mine = self._claims[resource_id], (task.session, request)
         first = list(others)[:LINKS_MAX]
-        alone = (one for one in first if one != mine and self._ask(resource_id, [mine], [one]))
+        asked = (one for one in first if one != mine and self._affords(0))
+        alone = (one for one in asked if self._ask(resource_id, [mine], [one]))
         return resource_id, others[next(alone, first[0])]
 
 

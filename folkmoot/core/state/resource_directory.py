@@ -305,8 +305,8 @@ class Directory(PolicyCommands):
             raise LimitExceeded("so many wait and hold something that no deadlock is looked for")
         self._changes.touch_session(session)
         tasks.add(session, task)
-        held_up = partial(self._held_up, context, context.told + SEARCH_WORK_MAX)
-        links = tasks.circle(task, partial(self._is_before, context), held_up)
+        asks = partial(self._is_before, context), partial(self._held_up, context)
+        links = tasks.circle(task, *asks, partial(_affords, context, context.told))
         if links:
             tasks.remove(session, number)
             context.resource = self.resources[links[0][0]]
@@ -712,15 +712,14 @@ class Directory(PolicyCommands):
     def _held_up(
         self,
         context: EntryContext,
-        told_max: int,
         resource_id: int,
         waiting: Sequence[Claim],
         others: Sequence[Claim],
     ) -> Collection[Claim]:
-        """Ask a resource who waits in vain while others stay; nobody, if the search is given up."""
+        """Ask a resource who waits in vain while others stay."""
         context.count_work(LOSS + len(waiting) + len(others))
         resource = self.resources.get(resource_id)
-        if resource is None or context.told > told_max:
+        if resource is None:
             return ()
         context.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
         found: set[Claim] = context.ask(resource, "held_up", waiting, others, answer=set)
@@ -744,6 +743,12 @@ Directory.actions = {
     name: declared_action(operation.function)
     for name, operation in {**Directory.queries, **Directory.commands}.items()
 }
+
+
+def _affords(context: EntryContext, told_before: int, claims: int) -> bool:
+    """Count the claims that a search for a deadlock goes through; say whether it may go on."""
+    context.count_work((claims + 1) // 2)
+    return context.told - told_before <= SEARCH_WORK_MAX
 
 
 def _creator(context: EntryContext) -> int | str:

@@ -57,7 +57,7 @@ class DirectoryLock:
                     f"{self._root} was moved, removed or replaced while process {os.getpid()} used "
                     "it: put the directory back, and start again"
                 )
-            if not _is_at(self._file, self._root / _NAME):
+            if self._file is None or not _is_at(self._file, self._root / _NAME):
                 self._close_file()
                 self._lock_file()
 
@@ -79,6 +79,8 @@ class DirectoryLock:
     def _lock_file(self) -> None:
         # The system makes a failing disk read-only, and that is when its data is to be saved.
         is_writable = not os.statvfs(self._root).f_flag & os.ST_RDONLY
+        if not is_writable and not (self._root / _NAME).exists():
+            return
         flags = os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY
         self._file = handle = os.open(self._root / _NAME, flags | os.O_CLOEXEC, 0o600)
         try:

@@ -285,6 +285,25 @@ def test_a_search_through_long_queues_is_given_up() -> None:
     assert steps_of(world, partial(world.do, client, 0, "blocked", 1, *named)) < 400_000
 
 
+def test_the_work_that_a_search_counts_grows_with_its_steps() -> None:
+    """Reproduces a batch of 7 s that counted as none: its tasks held 100 claims each."""
+    world = World(1)
+    client, gate, mine = world.clients[0], world.ids["a"], world.ids["b"]
+    room = client.open("room", "semaphore", permits=900)
+    world.do(client, gate, "acquire", 99, None)
+    for number in range(1, 10):
+        requests = range(100 * number, 100 * number + 100)
+        claims = [[room, "acquire", [request, None, 1]] for request in requests]
+        client.low_water = client.sequence
+        world.log.batch(client.group(*claims, [gate, "acquire", [number, None]]))
+        world.do(client, 0, "blocked", number, [[gate, number]], [[room, one] for one in requests])
+    for resource, request in (mine, 1), (mine, 2), (room, 9000), (world.ids["c"], 1):
+        world.do(client, resource, "acquire", request, None)
+    world.do(client, 0, "blocked", 98, [[mine, 2]], [[world.ids["c"], 1]])
+    search = partial(world.do, client, 0, "blocked", 99, [[room, 9000]], [[mine, 1]])
+    assert 2000 < steps_of(world, search) < 20 * world.log.mux._frame.context.told
+
+
 def test_more_than_can_be_noted() -> None:
     world = World(2)
     world.take(world.tasks[0], ["a"], lambda _: [])
@@ -320,6 +339,6 @@ def test_one_session_has_only_its_share(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_search_that_is_given_up_refuses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.state.deadlock.COMPARED_MAX", 1)
+    monkeypatch.setattr("folkmoot.core.state.resource_directory.SEARCH_WORK_MAX", 1)
     _, answer = circle_of("abc")
     assert answer is None
