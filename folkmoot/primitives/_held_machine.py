@@ -112,6 +112,7 @@ class HeldMachine(WatchedMachine):
         """
         for claim in self._grants.inherited_by(context.session):
             context.accept()
+            context.worked(5)
             self._end(context, claim)
 
     def eject(self, context: Context, claim: Claim, cause: str) -> None:
@@ -243,6 +244,10 @@ class HeldMachine(WatchedMachine):
     def holds_grant(self, token: int) -> bool:
         """Say whether something is held under this token."""
         return token in self._grants.holders
+
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return how many watch, wait or hold: a command may go through all of them."""
+        return super().events_of(name, args) + self._grants.queued + len(self._grants.holders)
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the claims with which a session holds, and those with which it waits."""

@@ -163,6 +163,12 @@ class WaitingMachine(WatchedMachine):
         if context.lives(session, request):
             context.fulfilled(session, request)
             context.publish(session, "done", [request, answer], keep=True)
+        else:
+            context.worked(1)
+
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return how many watch or wait: a command may go through all of them."""
+        return super().events_of(name, args) + len(self._waits)
 
     def answer_all(self, context: Context, answer: object, wanted: object = None) -> None:
         """Answer all that wait; or only those that `let_wait` was told this of, which costs as much

@@ -87,5 +87,5 @@ def test_a_choice_is_remembered_until_it_is_over(log: Log) -> None:
     log.restart()
     session = log.mux.sessions.get(client.id)
     assert session is not None
-    assert session.choices == tuple(range(10, CHOICES_MAX + 10))
+    assert tuple(session.choices) == tuple(range(10, CHOICES_MAX + 10))
     assert log.replay().digest() == log.mux.digest()

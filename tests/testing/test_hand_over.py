@@ -129,3 +129,18 @@ def test_an_heir_that_finds_no_room_does_not_break_the_semaphore(
     log.batch(new.group(take))
     assert new.do(room, "acquire", 1, 0, 1) == 0
     assert log.query(room, "describe")["holding"] == 4
+
+
+def test_what_is_ended_in_silence_counts_as_work() -> None:
+    """Reproduces batches that took seconds and counted as nothing."""
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    old, new, context = log.client(), log.client(), log.mux._frame.context
+    room, counter = old.open("room", "semaphore", permits=100), new.open("n", "counter")
+    old.send(*[[room, "acquire", [request, 0]] for request in range(1, 101)])
+    old.do(0, "offer", hashlib.sha256(b"secret").digest(), 1000, [room])
+    new.do(0, "take_over", old.id, b"secret", 1000)
+    new.do(room, "acquire", 1, None, 2)
+    assert context.told >= 100
+    new.send(*[[counter, "wait_for", [7 << 32 | request, 1, None]] for request in range(100)])
+    new.do(counter, "add", 1)
+    assert context.told >= 100

@@ -276,7 +276,9 @@ class EntryContext(ReadContext):
         choice, found = request >> NUMBER_BITS, self._sessions.get(session)
         if choice and found is not None:
             self._changes.touch_session(found)
-            found.choices = (*found.choices[1 - CHOICES_MAX :], choice)
+            found.choices[choice] = None
+            if len(found.choices) > CHOICES_MAX:
+                del found.choices[next(iter(found.choices))]
 
     def count_work(self, count: int) -> None:
         """Count work that no machine does, or that stays done whatever becomes of it."""

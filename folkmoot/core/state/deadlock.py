@@ -204,13 +204,12 @@ class _Knot:
     """Tasks that may be waiting for each other, until those are struck out who are not."""
 
     def __init__(self, tasks: Sequence[BlockedTask], held_up: HeldUp, affords: Affords) -> None:
-        self._tasks = dict.fromkeys(tasks)
+        self._tasks = {task: set(task.waits) for task in tasks}
+        """Those that are left, each with where it waits in vain, or was not asked about yet."""
         self._ask = held_up
         self._affords = affords
         self._claims: dict[int, dict[Claim, BlockedTask]] = {}
         self._waiting: dict[int, dict[Claim, BlockedTask]] = {}
-        self._held_up: dict[int, Collection[Claim]] = {}
-        """By resource, those who wait there in vain."""
         for task in tasks:
             for resource_id, request in task.in_the_way:
                 self._claims.setdefault(resource_id, {})[task.session, request] = task
@@ -223,26 +222,22 @@ class _Knot:
         while doubtful:
             resource_id, _ = doubtful.popitem()
             waiting, claims = self._waiting[resource_id], self._claims.get(resource_id, {})
-            if not self._affords(sum(len(task.waits) for task in waiting.values())):
+            if not self._affords(len(waiting)):
                 self._tasks.clear()
                 return
             found = self._ask(resource_id, list(waiting), list(claims)) if claims else ()
-            self._held_up[resource_id] = found
-            freed = [task for claim, task in waiting.items() if claim not in found]
-            for task in dict.fromkeys(freed):
-                if task in self._tasks and not self._is_held_up(task):
-                    del self._tasks[task]
-                    for where, request in task.in_the_way:
-                        del self._claims[where][task.session, request]
-                        if where in self._waiting:
-                            doubtful[where] = None
+            for claim, task in waiting.items():
+                if claim not in found and task in self._tasks:
+                    self._tasks[task].discard((resource_id, claim[1]))
+                    if not self._tasks[task]:
+                        doubtful |= dict.fromkeys(self._strike_out(task))
 
-    def _is_held_up(self, task: BlockedTask) -> bool:
-        """Whether a task waits in vain anywhere, or where it was not asked yet."""
-        return any(
-            where not in self._held_up or (task.session, request) in self._held_up[where]
-            for where, request in task.waits
-        )
+    def _strike_out(self, task: BlockedTask) -> list[int]:
+        """Take out a task that goes on; return the resources where others may go on now."""
+        del self._tasks[task]
+        for where, request in task.in_the_way:
+            del self._claims[where][task.session, request]
+        return [where for where, _ in task.in_the_way if where in self._waiting]
 
     def links_from(self, task: BlockedTask) -> list[tuple[int, BlockedTask]]:
         """Follow who is left from one to the next that is in his way."""
@@ -256,11 +251,7 @@ class _Knot:
 
     def _obstacle(self, task: BlockedTask) -> tuple[int, BlockedTask]:
         """Return where a task waits in vain, and one who is in the way there."""
-        resource_id, request = next(
-            (where, request)
-            for where, request in task.waits
-            if (task.session, request) in self._held_up[where]
-        )
+        resource_id, request = next(place for place in task.waits if place in self._tasks[task])
         others, mine = self._claims[resource_id], (task.session, request)
         first = list(others)[:LINKS_MAX]
         asked = (one for one in first if one != mine and self._affords(0))

@@ -21,7 +21,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any
+from itertools import takewhile
+from typing import Annotated, Any, TypeVar
 
 from folkmoot.core.audit import DENIED
 from folkmoot.core.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
@@ -65,6 +66,7 @@ from folkmoot.core.state.signature import Between, Count, Milliseconds, Request,
 from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.transport.codec import pack
 
+T = TypeVar("T")
 LISTED_CHARACTERS_MAX = 100_000
 """In the answer of `blocked_tasks`."""
 LIST_MAX = 1000
@@ -216,7 +218,7 @@ class Directory(PolicyCommands):
     def choice_over(self, context: EntryContext, choice: Request) -> None:
         """Forget a choice: the session has withdrawn all other requests (see core/choice.py)."""
         session = self._session(context)
-        session.choices = tuple(one for one in session.choices if one != choice)
+        session.choices.pop(choice, None)
 
     @command
     @frees
@@ -229,14 +231,14 @@ class Directory(PolicyCommands):
         ids: Annotated[_Ids, Count(OFFERED_MAX)],
     ) -> None:
         """Let whoever knows a secret take over what the session holds in these resources. It lives
-        for so long without a sign of life, and leaves all others: a thousand of them now.
+        for so long without a sign of life, and leaves all others: up to a thousand now.
         """
         session = self._session(context)
         self._changes.touch_session(session)
         kept = [one for one in dict.fromkeys([*ids, *session.taken]) if one in session.opened]
-        for resource_id in sorted(session.opened.keys() - kept)[:OFFERED_MAX]:
+        for resource_id in _some(context, sorted(session.opened.keys() - kept)[:OFFERED_MAX]):
             self._leave(context, session, session.opened[resource_id])
-        for resource_id in kept if session.heir is None else ():
+        for resource_id in _some(context, kept if session.heir is None else []):
             context.call_aside(session.opened[resource_id], "session_offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
@@ -267,10 +269,8 @@ class Directory(PolicyCommands):
             raise LimitExceeded(f"session {session.id} has too many resources open to take over")
         self._changes.touch_session(session)
         until = context.time + min(within_ms, OFFERED_MAX_MS)
-        names, told_max = _Names(), context.told + TOLD_MAX
-        for resource in found:
-            if context.told > told_max:
-                break  # the rest ends with the old session
+        names = _Names()
+        for resource in _some(context, found):  # the rest ends with the old session
             names.append(resource.name)
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
@@ -743,6 +743,12 @@ Directory.actions = {
     name: declared_action(operation.function)
     for name, operation in {**Directory.queries, **Directory.commands}.items()
 }
+
+
+def _some(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
+    """Go through things until what is done with them is as much work as a batch may be."""
+    told_max = context.told + TOLD_MAX
+    return takewhile(lambda _: context.told <= told_max, things)
 
 
 def _affords(context: EntryContext, told_before: int, claims: int) -> bool:

@@ -95,8 +95,8 @@ class Session:
     token_hash: bytes = attrs.field(default=b"", repr=False)
     """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
     result_bytes: int = 0
-    choices: tuple[int, ...] = ()
-    """Those that were made, and that it may still have requests of (core/choice.py)."""
+    choices: dict[int, None] = attrs.field(factory=dict)
+    """Those that were made and that it may still have requests of, in order (core/choice.py)."""
     blocked: dict[int, BlockedTask] = attrs.field(factory=dict, repr=False)
     """Those of its tasks that hold something while they wait (core/state/deadlock.py)."""
     heir: tuple[bytes, tuple[int, ...]] | None = None
@@ -234,7 +234,7 @@ class Session:
         if order != list(opened):  # mostly they were made in that order
             opened = {resource_id: opened[resource_id] for resource_id in order}
         left = attrs.evolve(self, ended=True, early=early, opened=opened, result_bytes=0)
-        left.results, left.events, left.choices, left.blocked = deque(), PendingEvents(), (), {}
+        left.results, left.events, left.choices, left.blocked = deque(), PendingEvents(), {}, {}
         left.heir, left.taken = None, ()
         return left
 
@@ -250,7 +250,7 @@ class Session:
             data = [*data, [], [], None, []]
         *fields, results, events, opened, choices, blocked, heir, taken = data
         session = cls(*fields)
-        session.choices = tuple(choices)
+        session.choices = dict.fromkeys(choices)
         session.heir = heir and (heir[0], tuple(heir[1]))
         session.taken = tuple(taken)
         session.blocked = {one[0]: BlockedTask.of(session.id, *one) for one in blocked}

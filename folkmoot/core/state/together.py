@@ -56,8 +56,7 @@ if TYPE_CHECKING:
 BESIDE = "was done together with"
 """How the fault begins of a resource that only shared the entries of one that failed."""
 EVENTS_MAX = 100_000
-"""What all of them may tell watchers: they cannot be cut short as a frame can.
-"""
+"""What all of them may tell who watches or waits: they cannot be cut short as a frame can."""
 PART = 100
 """As how many events it counts that a command is tried: some look at a thousand keys for that."""
 
@@ -238,8 +237,7 @@ class Together:
         for position, (resource, function, name, args) in enumerate(commands):
             context.resource, trial.index = resource, context.index + 1 + position
             try:
-                if len(resource.sessions) > 1:
-                    events = _checked_events(events + resource.machine.events_of(name, args))
+                events = _checked_events(events + resource.machine.events_of(name, args))
                 function(resource.machine, trial, *args)
             except _Accepted:
                 continue
@@ -289,8 +287,7 @@ class Together:
             if any(type(one[1]) is FailingName for one in plan.operations):
                 return True  # all were, and one failed when it was done
             context.heed(resource, _call(name, position))
-        if len(resource.sessions) > 1:
-            plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
+        plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
@@ -377,8 +374,8 @@ def _checked_events(count: int) -> int:
     """Return how many events all commands may tell watchers. Raises LimitExceeded for too many."""
     if count > EVENTS_MAX:
         raise LimitExceeded(
-            f"this transaction may be more than {EVENTS_MAX} events for those who watch: "
-            "do less at once"
+            f"this transaction may be more than {EVENTS_MAX} events for those who watch or "
+            "wait: do less at once"
         )
     return count
 

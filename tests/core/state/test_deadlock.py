@@ -304,6 +304,22 @@ def test_the_work_that_a_search_counts_grows_with_its_steps() -> None:
     assert 2000 < steps_of(world, search) < 20 * world.log.mux._frame.context.told
 
 
+def test_a_circle_is_found_beside_tasks_that_wait_for_many_locks() -> None:
+    world = World(20)
+    names = [f"lock {number}" for number in range(100)]
+    for client in world.clients:
+        for name in names:
+            world.do(client, 0, "unblocked", 0)
+            world.ids[name] = client.open(name, "lock")
+    first, second, *others = world.tasks
+    world.take(first, ["a"], lambda _: [])
+    world.take(second, names[:1], lambda _: [])
+    for task in others:
+        assert world.take(task, names, lambda _: []) is None
+    assert world.take(first, names[:1], lambda _: []) is None
+    assert world.take(second, ["a"], lambda _: [])[0] == "deadlock"
+
+
 def test_more_than_can_be_noted() -> None:
     world = World(2)
     world.take(world.tasks[0], ["a"], lambda _: [])

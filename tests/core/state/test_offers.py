@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
@@ -54,3 +56,15 @@ def test_under_access_rules_a_history_does_not_tell_where_clients_were() -> None
     root.do(0, "set_rules", "client/root", "", ["admin"], True)
     root.do(0, "enforce_rules", True)
     assert "10.0.0.7" not in str(log.mux.explain("l"))
+
+
+def test_an_offer_leaves_only_as_much_as_one_batch_may(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces one that took five seconds. The rest goes with the session."""
+    monkeypatch.setattr("folkmoot.core.state.resource_directory.TOLD_MAX", 25)
+    log = Log()
+    old = log.client()
+    ids = [old.open(str(number)) for number in range(5)]
+    old.do(0, "offer", hash_secret(SECRET), 5000, [])
+    session = log.mux.sessions.get(old.id)
+    assert session is not None
+    assert list(session.opened) == ids[3:]

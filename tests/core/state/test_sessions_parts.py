@@ -100,13 +100,13 @@ def test_any_sign_of_life_makes_a_session_used(field: str) -> None:
 
 def test_a_hand_over_survives_a_snapshot_but_not_the_session() -> None:
     one = session()
-    one.heir, one.taken, one.choices = (b"heir", (3, 4)), (5,), (6,)
+    one.heir, one.taken, one.choices = (b"heir", (3, 4)), (5,), {6: None}
     one.blocked = {8: BlockedTask(1, 8, ((3, 1),), ((4, 1),))}
     restored = Session.restore(unpack(Session.encode(one.snapshot())), {}, {})
-    assert (restored.heir, restored.taken, restored.choices) == (one.heir, (5,), (6,))
+    assert (restored.heir, restored.taken, restored.choices) == (one.heir, (5,), {6: None})
     assert restored.blocked[8].as_data() == one.blocked[8].as_data()
     left = one.what_is_left(early=False)
-    assert (left.heir, left.taken, left.choices, left.kept_bytes) == (None, (), (), 0)
+    assert (left.heir, left.taken, left.choices, left.kept_bytes) == (None, (), {}, 0)
 
 
 def test_a_removed_session_counts_nowhere() -> None:

@@ -429,3 +429,23 @@ def test_the_events_of_commands_by_id_add_up(monkeypatch: pytest.MonkeyPatch) ->
     assert codes(together(client, [a, "change", [1]])) == [None, 6]
     answers = together(client, [a, "change", [1]], [b, "change", [1]])
     assert codes(answers) == [1, "not_done", "limit_exceeded"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "wait", "end"),
+    [
+        ("semaphore", ["acquire", None], ["resize", [0]]),
+        ("latch", ["wait", 1], ["count_down", []]),
+    ],
+)
+def test_those_who_wait_count_as_well_also_of_a_single_session(
+    monkeypatch: pytest.MonkeyPatch, kind: str, wait: list[Any], end: list[Any]
+) -> None:
+    """Reproduces transactions that took every server up to eleven seconds."""
+    monkeypatch.setattr("folkmoot.core.state.together.EVENTS_MAX", 15)
+    client = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)).client()
+    a, b = client.open("a", kind), client.open("b", kind)
+    for request in range(1, 11):
+        client.send([a, wait[0], [request, wait[1]]], [b, wait[0], [request, wait[1]]])
+    assert codes(together(client, [a, *end], [b, *end])) == [1, "not_done", "limit_exceeded"]
+    assert together(client, [a, *end])[0] is None
