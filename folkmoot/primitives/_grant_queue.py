@@ -344,8 +344,9 @@ class GrantQueue:
     def offer(self, context: Context, session: int) -> None:
         """Keep all that a session holds for its heir: also what it has never asked for."""
         claims = self._claims.get(session, {}).values()
-        context.worked(len(claims))
-        for claim in self.inherited_by(session):
+        inherited = self.inherited_by(session)
+        context.worked(len(inherited) + len(claims) // 50)  # the others are only glanced at
+        for claim in inherited:
             context.clear_deadline(_heir_key(claim))
         if any(claim.token for claim in claims):
             context.note("offered", session)

@@ -245,9 +245,9 @@ class HeldMachine(WatchedMachine):
         """Say whether something is held under this token."""
         return token in self._grants.holders
 
-    def events_of(self, name: str, args: list[Any]) -> int:
-        """Return how many watch, wait or hold: a command may go through all of them."""
-        return super().events_of(name, args) + self._grants.queued + len(self._grants.holders)
+    def count_claims(self) -> int:
+        """Return how many wait or hold."""
+        return self._grants.queued + len(self._grants.holders)
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the claims with which a session holds, and those with which it waits."""

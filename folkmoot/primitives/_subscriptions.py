@@ -38,6 +38,8 @@ from folkmoot.core.state.signature import Key
 
 KEY = "key"
 PREFIX = "prefix"
+MISSED = "folkmoot.missed"
+"""The kind of event that stands for more changes than can be told: watches read anew."""
 FILTERS_MAX = 10_000
 """Filters of one subscriber on one resource; a further one is answered with LimitExceeded."""
 ALL_FILTERS_MAX = 1_000_000

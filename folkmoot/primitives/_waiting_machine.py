@@ -166,9 +166,9 @@ class WaitingMachine(WatchedMachine):
         else:
             context.worked(1)
 
-    def events_of(self, name: str, args: list[Any]) -> int:
-        """Return how many watch or wait: a command may go through all of them."""
-        return super().events_of(name, args) + len(self._waits)
+    def count_claims(self) -> int:
+        """Return how many wait."""
+        return len(self._waits)
 
     def answer_all(self, context: Context, answer: object, wanted: object = None) -> None:
         """Answer all that wait; or only those that `let_wait` was told this of, which costs as much

@@ -54,7 +54,13 @@ from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._subscriptions import EVERYTHING, Filter, SubscribedMachine, Subscriptions
+from folkmoot.primitives._subscriptions import (
+    EVERYTHING,
+    MISSED,
+    Filter,
+    SubscribedMachine,
+    Subscriptions,
+)
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -186,7 +192,7 @@ class Feed:
 
     def on_event(self, index: int, kind: str, payload: object) -> None:
         """Hand an event to the watches that it is for."""
-        if kind in ("resync", "missed"):
+        if kind in ("resync", MISSED):
             for watch in self._all():
                 watch.cut()
         elif kind in LAST_EVENTS:

@@ -54,7 +54,7 @@ from folkmoot.core.state.signature import (
     Value,
 )
 from folkmoot.primitives._map_compaction import FOREVER, SETS, Expiry, living, owner_in, trimmed
-from folkmoot.primitives._subscriptions import SubscribedMachine
+from folkmoot.primitives._subscriptions import MISSED, SubscribedMachine
 
 KEEP = -1
 """As a time to live: what the key has now."""
@@ -430,7 +430,7 @@ class MapMachine(SubscribedMachine):
         for key in keys:
             self._remove(context, key, "left" if is_told else "")
         if not is_told:
-            context.publish(self._subscriptions.everybody(), "missed")
+            context.publish(self._subscriptions.everybody(), MISSED)
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the keys that go with a session."""

@@ -305,6 +305,10 @@ class QueueMachine(Machine):
         self._order.free(item)
         self._serve(context)
 
+    def count_claims(self) -> int:
+        """Return how many wait for an item."""
+        return len(self._waits)
+
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the items that a session works on, and its requests that wait."""
         return {"items": len(self._takers.get(session, ())), "waits": self._waits.count(session)}

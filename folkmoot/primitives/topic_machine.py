@@ -48,7 +48,7 @@ from folkmoot.core.state.machine import (
 )
 from folkmoot.core.state.signature import Between, Index, Request, Size, Value
 from folkmoot.primitives._cursors import Cursor, Cursors
-from folkmoot.primitives._grant_queue import Claim, GrantQueue, Tokens, Waiting
+from folkmoot.primitives._grant_queue import CLAIM_BYTES, Claim, GrantQueue, Tokens, Waiting
 from folkmoot.primitives._subscriptions import SubscribedMachine
 from folkmoot.primitives._topic_messages import Message, Retained
 
@@ -287,6 +287,10 @@ class TopicMachine(SubscribedMachine):
         for _, cursor in sorted(self._claimed.pop(session, {}).items()):
             if cursor.grants.drop_session(context, session):
                 cursor.grants.grant_next(context, cursor.acknowledged)
+
+    def count_claims(self) -> int:
+        """Return how many wait for a cursor."""
+        return self._waiting.size_bytes // CLAIM_BYTES
 
     def holds_grant(self, token: int) -> bool:
         """Say whether a cursor is consumed under this token."""

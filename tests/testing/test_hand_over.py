@@ -144,3 +144,21 @@ def test_what_is_ended_in_silence_counts_as_work() -> None:
     new.send(*[[counter, "wait_for", [7 << 32 | request, 1, None]] for request in range(100)])
     new.do(counter, "add", 1)
     assert context.told >= 100
+
+
+def test_a_session_may_end_with_more_keys_than_a_watch_can_be_told_of() -> None:
+    """Reproduces a map that broke, for all clients."""
+
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open() as other:
+            await other.map("m").set("precious", 1)
+            async with folkmoot.open() as owner:
+                for number in range(1001):
+                    await owner.map("m").set(str(number), 1, owned=True)
+                async with other.map("m").watch() as changes:
+                    async with owner.hand_over():
+                        pass
+                    assert isinstance(await anext(changes), folkmoot.Resync)
+            assert await other.map("m").get("precious") == 1
+
+    simulate(main)

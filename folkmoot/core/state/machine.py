@@ -392,7 +392,11 @@ class Machine:
         return {}
 
     def events_of(self, name: str, args: list[Any]) -> int:
-        """Return about how many who watch or wait a command may tell: a transaction has a bound."""
+        """Return about how many events a command may be for watchers: a transaction has a bound."""
+        return 0
+
+    def count_claims(self) -> int:
+        """Return how many wait or hold here: a transaction may end them all, so they count too."""
         return 0
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:

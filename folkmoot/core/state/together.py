@@ -237,7 +237,9 @@ class Together:
         for position, (resource, function, name, args) in enumerate(commands):
             context.resource, trial.index = resource, context.index + 1 + position
             try:
-                events = _checked_events(events + resource.machine.events_of(name, args))
+                events = _checked_events(events + resource.machine.count_claims())
+                if len(resource.sessions) > 1:
+                    events = _checked_events(events + resource.machine.events_of(name, args))
                 function(resource.machine, trial, *args)
             except _Accepted:
                 continue
@@ -287,7 +289,10 @@ class Together:
             if any(type(one[1]) is FailingName for one in plan.operations):
                 return True  # all were, and one failed when it was done
             context.heed(resource, _call(name, position))
-        plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
+        if resource.name not in plan.tried:
+            plan.events = _checked_events(plan.events + resource.machine.count_claims())
+        if len(resource.sessions) > 1:
+            plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None

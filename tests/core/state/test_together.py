@@ -436,6 +436,7 @@ def test_the_events_of_commands_by_id_add_up(monkeypatch: pytest.MonkeyPatch) ->
     [
         ("semaphore", ["acquire", None], ["resize", [0]]),
         ("latch", ["wait", 1], ["count_down", []]),
+        ("queue", ["take", True], ["put", [b""]]),
     ],
 )
 def test_those_who_wait_count_as_well_also_of_a_single_session(
@@ -448,4 +449,5 @@ def test_those_who_wait_count_as_well_also_of_a_single_session(
     for request in range(1, 11):
         client.send([a, wait[0], [request, wait[1]]], [b, wait[0], [request, wait[1]]])
     assert codes(together(client, [a, *end], [b, *end])) == [1, "not_done", "limit_exceeded"]
-    assert together(client, [a, *end])[0] is None
+    times = 1 if kind == "semaphore" else 3  # who waits counts once
+    assert together(client, *[[a, *end]] * times)[0] is None
