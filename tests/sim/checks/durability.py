@@ -9,6 +9,7 @@ import attrs
 from folkmoot.core.batch import Batch
 from folkmoot.core.raft import (
     AppendReply,
+    Configuration,
     Message,
     Ready,
     VoteReply,
@@ -119,6 +120,11 @@ class TornTailsAreGone(Checker):
 @attrs.define(eq=False, slots=False)
 class CommittedIsDurable(Checker):
     rule = "§3.6, §4.3, B8: what is committed is durable on the disks of a majority of the voters"
+    before: dict[str, Configuration] = attrs.field(factory=dict)
+    """Each server's configuration at the end of its last turn."""
+
+    def turned(self, member: Member) -> None:
+        self.before[member.name] = member.raft.configuration
 
     def committed(self, member: Member, index: int, entry: tuple[int, int]) -> None:
         holders = [
@@ -126,8 +132,13 @@ class CommittedIsDurable(Checker):
             for name, disk in self.world.ledger.disks.items()
             if disk.durable_index >= index and disk.book.entries.get(index) == entry
         ]
-        quorums = member.raft.configuration.quorums
-        if any(len(voters & set(holders)) < majority(len(voters)) for voters in quorums):
+        deciding = [present := member.raft.configuration]
+        if present.index > index:  # in one turn a leader may commit, and then begin a change
+            deciding.append(self.before.get(member.name, present))
+        if not any(
+            all(len(voters & set(holders)) >= majority(len(voters)) for voters in one.quorums)
+            for one in deciding
+        ):
             self.fail(
                 f"server {member.name} takes {index} as committed; it is durable on {holders}"
             )
