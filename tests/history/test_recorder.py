@@ -8,10 +8,12 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
+import anyio
 import pytest
 
 import folkmoot
 from folkmoot.history import recorder
+from folkmoot.history.calls import DELETED
 from folkmoot.history.checking import Report, check
 from folkmoot.history.models import MODELS
 from folkmoot.history.reading import read
@@ -206,4 +208,24 @@ async def test_texts_that_no_model_needs_are_left_out(
                 raise ValueError("secret")
         assert "secret" in repr(await jobs.dead())
     assert "secret" not in path.read_text()
+    passed(path)
+
+
+def test_a_deletion_that_was_put_off_has_deleted_nothing(path: Path) -> None:
+    """Else the checker would excuse two holders from then on."""
+
+    async def run(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            room = cluster.semaphore("room", permits=50)
+            first = await room.acquire(50)
+            async with anyio.create_task_group() as tasks:
+                for _ in range(50):
+                    tasks.start_soon(room.acquire)
+                await simulation.sleep(1)
+                await first.release()
+            assert await cluster.delete("room")
+
+    simulate(run)
+    assert path.read_text().count('"delete"') > 1, "it was not put off"
+    assert sum(len(one.effective(DELETED)) for one in read([path]).resources) == 1
     passed(path)

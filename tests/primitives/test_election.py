@@ -3,6 +3,7 @@
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
 from datetime import timedelta
+from types import SimpleNamespace
 
 import anyio
 import anyio.lowlevel
@@ -20,8 +21,10 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.primitives._grant_queue import GrantQueue
+from folkmoot.primitives._guarded_grant import Holding
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.election import Elected, Proclaimed, Term, Vacant
+from folkmoot.testing import Simulation, simulate
 from tests.primitives.rig import election, rig
 
 pytestmark = pytest.mark.anyio
@@ -385,3 +388,21 @@ async def test_a_resignation_behind_a_release_cancels_nothing() -> None:
             tasks.start_soon(proxy.resign)
             async with cluster.transaction() as together:
                 together.do(term.release)
+
+
+def test_resign_waits_for_the_release_no_longer_than_its_timeout(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    unanswered = SimpleNamespace(wait=anyio.sleep_forever)
+
+    async def main(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.election("e").acquire()
+            began = simulation.time
+            with monkeypatch.context() as patch:
+                patch.setattr(Holding, "send_withdraw", lambda _: unanswered)
+                patch.setattr(Holding, "let_go", lambda _: None)
+                assert await cluster.election("e").resign(timeout=0.2) == 1
+            assert 0.2 <= simulation.time - began < 0.21
+
+    simulate(main)

@@ -451,3 +451,17 @@ def test_those_who_wait_count_as_well_also_of_a_single_session(
     assert codes(together(client, [a, *end], [b, *end])) == [1, "not_done", "limit_exceeded"]
     times = 1 if kind == "semaphore" else 3  # who waits counts once
     assert together(client, *[[a, *end]] * times)[0] is None
+
+
+def test_those_who_wait_for_cursors_count_where_topics_are_named(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Commands by name take the long way."""
+    monkeypatch.setattr("folkmoot.core.state.together.EVENTS_MAX", 15)
+    client = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)).client()
+    topics = [[name, "topic", 1, {}] for name in "ab"]
+    for request in range(1, 11):
+        client.send(*[[topic, "consume", ["cursor", request]] for topic in topics])
+    both = [[topic, "publish", [b""]] for topic in topics]
+    assert codes(together(client, *both)) == [1, "not_done", "limit_exceeded"]
+    assert together(client, both[0])[0] is None
