@@ -131,8 +131,16 @@ class Subscriptions:
         """
         if not self.is_new(subscriber, kind, text):
             return False
+        self.restore_filter(subscriber, kind, text, owner)
+        return True
+
+    def restore_filter(self, subscriber: int, kind: str, text: str, owner: int = 0) -> None:
+        """Add a filter that was accepted before. No limit applies: filters come back in another
+        order than they were set in, and a server that cannot restore them cannot start.
+        """
         table = self._table(kind)
         own = self._own.get(subscriber) or _Own()
+        assert (kind, text) not in own.owners, f"{subscriber} has set {kind} {text!r} twice"
         if not own.owners:
             self._own[subscriber] = own
             insort(self._everybody, subscriber)
@@ -148,7 +156,6 @@ class Subscriptions:
                 if _count_up(self._lengths, len(text)):
                     self._lengths = dict(sorted(self._lengths.items()))
         insort(subscribers, subscriber)
-        return True
 
     def remove(self, subscriber: int, kind: str, text: str) -> list[int]:
         """Remove a filter; return its owner, or nothing where it is not set.
@@ -265,7 +272,7 @@ class Subscriptions:
         for one in data:
             subscriber, *filters = (one, EVERYTHING) if type(one) is int else one
             for where in filters:
-                self.add(subscriber, *where)
+                self.restore_filter(subscriber, *where)
 
     def _table(self, kind: str) -> dict[str, list[int]]:
         if kind == KEY:
@@ -400,7 +407,7 @@ class SubscribedMachine(Machine):
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
         """Take back the item of a `subscribe`: for `restore_item`."""
         kind, text = args
-        self._subscriptions.add(context.session, kind, text, context.index)
+        self._subscriptions.restore_filter(context.session, kind, text, context.index)
 
     def session_ended(self, context: Context, session: int) -> None:
         """Forget what the session subscribed to."""

@@ -9,6 +9,7 @@ from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import check_machine
+from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.primitives.harness import Twins
 from tests.tables import TABLES, Operation
 
@@ -24,6 +25,15 @@ def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str
     operations = TABLES[machine.type_name].operations
     for seed in range(3):
         check_machine(machine, operations, config, seed=seed, twins=Twins)
+
+
+@pytest.mark.parametrize(("machine", "config"), CASES)
+def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) -> None:
+    """Reproduces an election that could not be restored with as many filters as it had taken."""
+    operations = TABLES[machine.type_name].operations
+    for seed in range(4):
+        with lowered(seed, PORTIONS, LIMITS):
+            check_machine(machine, operations, config, steps=200, seed=seed, twins=Twins)
 
 
 @pytest.mark.parametrize(("machine", "config"), CASES)

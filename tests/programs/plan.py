@@ -36,6 +36,8 @@ class Plan:
     """If it is small, any operation may be refused with Overloaded before it is sent."""
     keeps_proxies: bool
     """Proxies live as long as their process; else each step opens its resource anew, by name."""
+    low_bounds: bool = False
+    """Pages, grants and the like come in tiny portions: see `tests/low_bounds.py`."""
 
     @classmethod
     def draw(cls, seed: int, steps: Collection[str]) -> Plan:
@@ -53,6 +55,7 @@ class Plan:
             mishap_part=random.choice((0.1, 0.3, 0.6)),
             keeps_proxies=random.random() < 0.5,
             outbox_max=random.choice((2, 3, *[ROOMY] * 6)),
+            low_bounds=random.random() < 0.4,
         )
 
     def has(self, *kinds: str | frozenset[str]) -> bool:

@@ -20,6 +20,7 @@ import anyio
 
 import folkmoot
 from folkmoot.testing import Simulation, simulate
+from tests.low_bounds import PORTIONS, lowered
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.programs.steps import USES, Failed, Function, audit_once
 from tests.programs.world import LOSSES, Turn, User, World
@@ -46,13 +47,15 @@ def run(seed: int, plan: Plan) -> World:
 
     async def main(simulation: Simulation) -> World:
         world = World(simulation, plan)
+        world.tell(f"{plan}, low bounds: {bounds}")
         with _complaints(world):
             await Run(world).run()
         if world.problems:
             raise Wrong(world.problems[0])
         return world
 
-    return simulate(main, seed=seed)
+    with lowered(seed, PORTIONS if plan.low_bounds else {}) as bounds:
+        return simulate(main, seed=seed)
 
 
 @contextmanager
@@ -106,7 +109,6 @@ class Run:
 
     async def run(self) -> None:
         world = self.world
-        world.tell(str(self.plan))
         self.operator = await self._start(ROOMY)
         world.users = [await self._start(self.plan.outbox_max) for _ in range(self.plan.processes)]
         for world.round in range(self.plan.rounds):

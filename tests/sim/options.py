@@ -18,6 +18,8 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
 
+STORED_SEEDS = 3000
+"""Seeds below this are stored for planted bugs: a new option leaves their runs as they are."""
 CHURN_RATE = 0.9
 """Changes of members a second: more than any seed draws."""
 CHANGES = ("nothing", "members", "churn", "mix-ups", "policy", "releases")
@@ -170,6 +172,9 @@ class Options:
 
     # limits
     small_limits: bool = False
+    """Of the configuration."""
+    low_bounds: bool = False
+    """Of the code: see `tests/low_bounds.py`."""
     segment_bytes: int = 1 << 14
     padding: int = 0
     """Bytes by which some values are longer than they need be."""
@@ -315,6 +320,7 @@ class Options:
             primitive_rate=Maybe(random.Random(f"folkmoot primitives {seed}")).rate(0.5, 1.0, 8.0),
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
             encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),
+            low_bounds=seed >= STORED_SEEDS and seed % 3 == 0,
         )
         for one in [changes] if changes else _draw_changes(seed):
             options = options.with_changes(one)

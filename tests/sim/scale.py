@@ -16,6 +16,7 @@ from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.storage import compaction, snapshot_output
+from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.sim.options import Options
 
 
@@ -46,4 +47,6 @@ def scaled(options: Options) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for module, name, value in values:
             stack.enter_context(mock.patch.object(module, name, value))
+        if options.low_bounds:
+            stack.enter_context(lowered(options.seed, PORTIONS, LIMITS))
         yield

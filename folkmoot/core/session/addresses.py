@@ -11,8 +11,8 @@ resets both, so that after a leader's crash the next server is tried at once.
 A client need not be given the address of every member: servers TELL those of the others, also when
 they change, and they are tried as well. They may be out of reach from here, behind a translation of
 addresses say. So a round has all addresses that were given, those that were told and have served,
-and behind them one of the rest, in turn. Once a cluster has moved to other machines, the addresses
-that were given are of that rest.
+and behind them one of the rest, in turn; in every other round that is the leader, if it is one of
+them. Once a cluster has moved to other machines, the addresses that were given are of that rest.
 
 Servers say who leads, and the client goes there if it prefers to. That hint may be stale, or name
 an address that cannot be reached from here, or a server that takes no more clients. So a leader is
@@ -116,6 +116,8 @@ class Addresses:
         """Addresses at which this client was served."""
         self._told_left: list[str] = []
         """Those of them that are still to be tried before any is tried again."""
+        self._told_last = ""
+        """The one of them that the last round had."""
         self._round: list[str] = []
         self._rounds = 0
         """Rounds that failed since a connection was good."""
@@ -133,6 +135,7 @@ class Addresses:
         self._sessions = 0
         """How many the cluster has, about, as a server has said last."""
         self._leader = 0
+        self._leader_address = ""
         self._leader_at = 0.0
         """When to go to the leader: with the others, but not all at once."""
 
@@ -145,6 +148,7 @@ class Addresses:
     def told_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
         """A server says who leads (0: it does not know)."""
         peer.leader_id, peer.leader_address = leader_id, leader_address
+        self._leader_address = leader_address or self._leader_address
         if leader_id not in (0, self._leader):
             wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._sessions / _MOVES_PER_S))
             if self._sessions > _FEW:
@@ -317,9 +321,12 @@ class Addresses:
         rest = [address for address in (*self._told, *gone) if address not in first]
         left = [address for address in self._told_left if address != last and address in rest]
         left = left or self._shuffled(rest, last)
+        leader = self._leader_address
+        if leader in rest and leader not in (last, self._told_last):
+            left = [*(address for address in left if address != leader), leader]
         self._round = [last] if last else []
         self._round += left[-1:] + self._shuffled(list(dict.fromkeys(first)), last)
-        self._told_left = left[:-1]
+        self._told_left, self._told_last = left[:-1], left[-1] if left else ""
 
     def _is_gone(self, address: str) -> bool:
         """Whether no member is at an address that was given, as far as is known."""

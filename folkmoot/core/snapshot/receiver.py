@@ -13,7 +13,9 @@ archives have: so neither a crash of this server nor a change of the leader lose
 
 Only reading it back verifies what was received. What is found DAMAGED then is removed, asked for
 again, and reported to the leader, who looks at its own. An archive that is damaged once more is
-refused: it would be sent for ever.
+refused for a while, twice as long each time: it may be wrong at its source, and would be sent
+without end. It is not refused for good, as the damage may have been here, and a leader that
+commits nothing without this server never makes another.
 
 A full disk makes a pause, and ends nothing.
 """
@@ -23,6 +25,8 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from typing import Any
+
+import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.raft import Raft
@@ -39,12 +43,24 @@ WINDOW_CHUNKS = 16
 AGAIN_S = 1.0
 """What does not come for so long is asked for again."""
 PAUSE_S = 10.0
-"""After a full disk, no offer is taken up for so long."""
+"""After a full disk, no offer is taken up for so long. An archive is refused for so long at first.
+"""
+REFUSAL_MAX_S = 3600.0
 DAMAGES_MAX = 1
 """So often what is damaged of one archive is asked for again."""
 
 Place = tuple[int, int]
 """(file number, offset)"""
+
+
+@attrs.define
+class _Refusal:
+    """An archive that was damaged again."""
+
+    archive_id: bytes
+    length_s: float
+    until: float = math.inf
+    """Counted from its next offer: a job's answer does not tell the time."""
 
 
 class SnapshotReceiver:
@@ -70,8 +86,7 @@ class SnapshotReceiver:
         self._tell = tell
         self.number = 0
         """Of the present transfer: it rises when one begins, and when one ends."""
-        self._refused = b""
-        """The archive that was damaged again."""
+        self._refusal: _Refusal | None = None
         self._is_full = False
         self._paused_until = -math.inf
         self._clear()
@@ -107,7 +122,7 @@ class SnapshotReceiver:
         found = archive_id(offer.table)
         if found == self._id:
             self._offered_again(sender, offer.term, now)
-        elif found != self._refused and now >= self._paused_until:
+        elif now >= self._paused_until and not self._refuses(found, now):
             table = ArchiveTable.decode(offer.table)
             if self._is_better(sender, offer, table):
                 self._begin(sender, offer, table)
@@ -189,9 +204,18 @@ class SnapshotReceiver:
         self._first = 0
         self._damages += 1
         if not damaged or self._damages > DAMAGES_MAX:
-            self._refused = self._id
-            self._tell(SnapshotRefused(table.point.index, self._leader))
+            last = self._refusal
+            length_s = 2 * last.length_s if last and last.archive_id == self._id else PAUSE_S
+            self._refusal = _Refusal(self._id, min(length_s, REFUSAL_MAX_S))
+            self._tell(SnapshotRefused(table.point.index, self._leader, self._refusal.length_s))
             self.give_up()
+
+    def _refuses(self, offered_id: bytes, now: float) -> bool:
+        refusal = self._refusal
+        if refusal is None or refusal.archive_id != offered_id:
+            return False
+        refusal.until = min(refusal.until, now + refusal.length_s)
+        return now < refusal.until
 
     # -- beginning -----------------------------------------------------------------------------
 

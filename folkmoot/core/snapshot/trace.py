@@ -43,11 +43,12 @@ class SnapshotDiscarded(TraceEvent):
 
 @attrs.frozen
 class SnapshotRefused(TraceEvent):
-    """A snapshot was damaged again when it was sent anew: look at the disk of who sends it."""
+    """A snapshot was damaged again when it was sent anew: look at both servers' disks."""
 
     severity: ClassVar[str] = "error"
     index: int
     leader: NodeId
+    retry_in_s: float
 
 
 @attrs.frozen

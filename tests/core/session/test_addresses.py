@@ -99,6 +99,17 @@ def test_a_round_has_one_told_address_and_each_gets_its_turn() -> None:
     assert fail(addresses, 12) == "bxa" + "aby" + "abz" + "abx"
 
 
+def test_in_every_other_round_the_told_address_is_the_leader() -> None:
+    """Reproduces a client that tried former members in turn, while the only server that it had been
+    given was behind and named the leader.
+    """
+    addresses = addresses_of("a")
+    present = served(addresses, members=list("wxyz"))
+    addresses.told_leader(present, 10.0, 2, "z")
+    addresses.unsettled(present, 10.0, 0.0)
+    assert fail(addresses, 14).replace("a", "") == "zwzxzyz"
+
+
 def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round() -> None:
     addresses = addresses_of("a")
     present = served(addresses, members=list("xyz"))

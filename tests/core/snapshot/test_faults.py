@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import attrs
 import pytest
@@ -126,14 +127,27 @@ def test_what_is_wrong_and_whole_is_refused_after_a_second_try() -> None:
         raise StorageCorrupt("as if it were of another index")
 
     install._checked = wrong  # type: ignore[method-assign]
-    world.run(15)
+    world.run(9)
     assert recorder.sent_bytes() == leader.desk.store.snapshot.size_bytes, "once"
-    assert len(follower.events(SnapshotRefused)) == 1
     assert not follower.files.list("incoming")
+    world.run(36)
+    assert [one.retry_in_s for one in follower.events(SnapshotRefused)] == [10, 20, 40]
     del install._checked
     grow_whole(world)
     world.settle()
     assert len(follower.events(SnapshotTaken)) == 1, "the next snapshot is another"
+
+
+def test_a_refused_snapshot_is_tried_again_where_no_other_comes() -> None:
+    """Reproduces a follower that stayed behind for good after its own disk had erred twice."""
+    world = world_of()
+    follower, install = world[3], world[3].replica.snapshots.install
+    with mock.patch.object(install, "_checked", side_effect=StorageCorrupt("a bit has flipped")):
+        world.elect()
+        world.run(5)
+    assert follower.events(SnapshotRefused)
+    world.run(10)
+    assert follower.events(SnapshotTaken)
 
 
 def test_a_state_of_another_entry_is_refused() -> None:

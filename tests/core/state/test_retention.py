@@ -21,8 +21,9 @@ from folkmoot.core.state.restore import ItemContext, Restore
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.primitives.topic_machine import TopicMachine
 from folkmoot.transport.codec import pack, unpack
-from tests.core.histories import LIMITS, MACHINES, OPERATIONS, History, Server
-from tests.core.snapshot_twin import SnapshotTwin
+from tests import low_bounds
+from tests.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server
+from tests.core.snapshot_twin import SnapshotTwin, restore
 
 BATCHES = 30
 SEEDS = 30
@@ -48,6 +49,25 @@ def test_restored_and_applied_equals_applied(part: int) -> None:
             raise
         restored += history.restored
     assert restored > 2 * SEEDS, "too few restarts to show anything"
+
+
+@pytest.mark.parametrize("part", range(4))
+def test_so_it_is_at_the_bounds(part: int) -> None:
+    for seed in range(part * SEEDS, (part + 1) * SEEDS):
+        with low_bounds.lowered(seed, low_bounds.PORTIONS, low_bounds.LIMITS):
+            History(seed).run(BATCHES)
+
+
+def test_a_release_with_lower_limits_restores_what_is_beyond_them() -> None:
+    for seed in range(2 * SEEDS):
+        history, random = History(seed), Random(seed)
+        history.run(BATCHES, compacts=False)
+        server = history.servers[0]
+        while not server.compact(random):
+            pass
+        with low_bounds.lowered(seed, low_bounds.LIMITS):
+            restored = restore(server.source(), REGISTRY, LIMITS)
+        assert restored.snapshot() == history.mux.snapshot(), seed
 
 
 # -- planted bugs ---------------------------------------------------------------------------------

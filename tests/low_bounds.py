@@ -1,0 +1,103 @@
+"""The product's bounds, made so low that random runs reach them.
+
+No random run has 10,000 waiters or 1,000 owned keys, so it would never come to the code that takes
+over there. Each run lowers some of these bounds, by its seed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from random import Random
+from types import ModuleType
+from unittest import mock
+
+import folkmoot
+
+Bounds = dict[str, dict[str, tuple[int, ...]]]
+"""Module -> constant -> the values that it may get."""
+
+FEW = (1, 2, 3)
+BYTES = (1, 16, 64)
+
+PORTIONS: Bounds = {
+    "core.replica.client_output": {"RESUMED_MAX": FEW},
+    "core.replica.clients": {"DISCONNECTED_MAX": FEW},
+    "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES},
+    "core.replica.read_queue": {"DECODED_BYTES_MAX": BYTES},
+    "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
+    "core.replica.state_comparison": {"STATE_BYTES_MAX": BYTES},
+    "core.sorted_keys": {"_BUCKET": (2, 4)},
+    "core.state.context": {"ASIDE_MAX": FEW},
+    "core.state.entry_frame": {"DUE_MAX": FEW},
+    "core.state.journal": {"NAME_MAX": (2, 4), "HAPPENINGS_MAX": (8,), "ENDED_MAX": (10,)},
+    "core.state.signature": {"_FITTING_MAX": (0, 1)},
+    "primitives._held_machine": {"GRANTED_MAX": FEW},
+    "primitives._subscription": {"PAGE_MESSAGES": FEW},
+    "primitives._topic_messages": {"PAGE_BYTES_MAX": BYTES},
+    "primitives.map_machine": {"PAGE_KEYS_MAX": FEW, "CLEAR_BYTES_MAX": BYTES},
+    "primitives.queue_machine": {"INLINE_BYTES_MAX": BYTES, "PAGE_BYTES_MAX": BYTES},
+    "primitives.rate_limiter_machine": {"RETURNED_MAX": FEW},
+    "primitives.topic_machine": {"AGED_MAX": FEW, "PAGE_MESSAGES_MAX": FEW},
+    "primitives.tree_machine": {"LOOKED_MAX": FEW},
+}
+"""Beyond these the work is done in several parts, or in another way. No call fails for that."""
+
+LIMITS: Bounds = {
+    "core.state.resource_directory": {"OPENED_MAX": (3, 8)},
+    "core.state.together": {"EVENTS_MAX": (3, 8)},
+    "primitives._grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},
+    "primitives._range_waiters": {"RANGES_MAX": FEW},
+    "primitives._subscriptions": {"FILTERS_MAX": FEW, "ALL_FILTERS_MAX": (2, 4)},
+    "primitives._waiting_machine": {"WAITERS_MAX": FEW},
+    "primitives.latch_machine": {"KEYS_MAX": FEW},
+    "primitives.list_machine": {"LENGTH_MAX": FEW},
+    "primitives.map_machine": {
+        "CLEAR_KEYS_MAX": FEW,
+        "EVENTS_MAX": FEW,
+        "OWNED_MAX": FEW,
+        "PAGE_BYTES_MAX": BYTES,
+    },
+    "primitives.queue_machine": {"DEAD_MAX": FEW, "DELIVERED_MAX": FEW},
+    "primitives.topic_machine": {"CURSORS_MAX": FEW},
+}
+"""Beyond these a call may fail with LimitExceeded."""
+
+
+@contextlib.contextmanager
+def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
+    """Run the block with about half of these bounds lowered; yield which, and to what."""
+    random, drawn = Random(f"folkmoot low bounds {seed}"), {}
+    with contextlib.ExitStack() as stack:
+        for place, bounds in (item for table in tables for item in table.items()):
+            for name, values in bounds.items():
+                low, is_lowered = random.choice(values), random.random() < 0.5
+                users = _users(place, name)
+                if is_lowered:
+                    drawn[f"{place}.{name}"] = low
+                    for module in users:
+                        stack.enter_context(mock.patch.object(module, name, low))
+        yield drawn
+
+
+@functools.cache
+def _users(place: str, name: str) -> list[ModuleType]:
+    """Find the module of a constant, and those that have imported it from there."""
+    home = import_module(f"folkmoot.{place}")
+    assert hasattr(home, name), f"{home.__name__} has no {name}: change tests/low_bounds.py"
+    imported = re.compile(rf"^from {home.__name__} import (\([^)]*|.*)\b{name}\b", re.MULTILINE)
+    return [home, *(import_module(one) for one, text in _sources() if imported.search(text))]
+
+
+@functools.cache
+def _sources() -> list[tuple[str, str]]:
+    root = Path(folkmoot.__file__).parent
+    paths = [*root.glob("core/**/*.py"), *root.glob("primitives/*.py")]
+    return [
+        (".".join(path.relative_to(root.parent).with_suffix("").parts), path.read_text("utf-8"))
+        for path in sorted(paths)
+    ]
