@@ -11,6 +11,7 @@ import anyio
 import attrs
 
 from folkmoot.cli import doctor_host
+from folkmoot.cli.exits import OTHER_RELEASE
 from folkmoot.cli.members import ask_member, look
 from folkmoot.cli.options import Options
 from folkmoot.core.config import NodeConfig
@@ -23,8 +24,9 @@ from folkmoot.views.members import ClusterView, MemberView
 from folkmoot.views.problems import MEASURES, State, problems_of
 
 HERE, CLUSTER = "this machine", "the cluster"
-_TURNED_AWAY = re.compile("TLS|handshake|closed|reset")
+_TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
 """In the error of a connection: something listens there."""
+_UPGRADE = "Another release runs there: install the same everywhere, as docs/upgrading.md says."
 _unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
 
 
@@ -61,6 +63,7 @@ class Checkup:
             advice = (
                 "Check the addresses and the certificate. To examine a server, give its options."
             )
+            advice = _UPGRADE if OTHER_RELEASE in text else advice
             self.findings[CLUSTER].append(judged("servers", text, advice, fails=not is_early))
         if server is not None:
             up = [one.peer_address for one in self.view.members if one.status] if self.view else []
@@ -91,6 +94,7 @@ class Checkup:
         for member in view.members:
             if member.status is None:
                 advice = "Run `folkmoot doctor` on its machine, with its options."
+                advice = _UPGRADE if OTHER_RELEASE in member.trouble else advice
                 self.findings[f"member {member.node_id}"] = [
                     judged("answer", member.trouble, advice, warns=True)
                 ]
@@ -132,6 +136,9 @@ class Checkup:
         yield diagnosis.of_voters(sum(one.voter for one in view.members))
         if versions := {at: one["version"] for at, one in self.reports.items()}:
             yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
+        yield from diagnosis.of_machines(
+            {at: one["machines"] for at, one in self.reports.items() if "machines" in one}
+        )
         rafts = {at: one["settings"]["raft"] for at, one in self.reports.items() if "host" in one}
         if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
             advice = "Give all the same raft.election_timeout_s: leases rely on it."

@@ -108,6 +108,8 @@ _ANOTHER = (
     "is it running? `folkmoot up` starts a cluster here, to try things out; --url or FOLKMOOT_URL "
     "names another"
 )
+OTHER_RELEASE = "speaks protocol version"
+"""In the error of a connection to a server of another release."""
 _RELEASES = "the servers run another release: use its command line, and see docs/upgrading.md"
 
 # First match wins: a class stands above its base.
@@ -202,7 +204,7 @@ def failure_of(error: BaseException) -> Failure | None:
                 if isinstance(leaf, kind):
                     message = Exception.__str__(leaf)
                     # By its words: they are those of a server, which may be of an older release.
-                    own = _RELEASES if "speaks protocol version" in message else leaf.hint
+                    own = _RELEASES if OTHER_RELEASE in message else leaf.hint
                     return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:
         # By name: its module has much to import, only to say this.

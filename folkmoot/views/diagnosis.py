@@ -138,6 +138,19 @@ def of_agreement(topic: str, by_member: Mapping[int, object], advice: str) -> Fi
     return judged(topic, text, advice, warns=len(values) > 1)
 
 
+def of_machines(by_member: Mapping[int, Mapping[str, int]]) -> Iterator[Finding]:
+    """Yield the types of machines that members have in different versions, or not all have."""
+    advice = "Start all with the newest (--machine): until then, what is new in it is refused."
+    for name in sorted({name for versions in by_member.values() for name in versions}):
+        each = {
+            node_id: f"version {versions[name]}" if name in versions else "missing"
+            for node_id, versions in by_member.items()
+        }
+        finding = of_agreement("machines", each, advice)
+        if finding.state:
+            yield finding._replace(text=f"{name}: {finding.text}")
+
+
 def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
     """Judge what a running server says of itself to an administrator."""
     settings, sync_ms = report["settings"], report["storage"]["sync_ewma_ms"]

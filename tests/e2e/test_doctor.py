@@ -18,6 +18,7 @@ import folkmoot
 from folkmoot import certificates
 from folkmoot.cli.members import ask
 from folkmoot.cli.processes import local_cluster
+from folkmoot.core import client_frames
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from tests.e2e.test_cli_secure import run
 from tests.e2e.test_monitoring import is_whole, until
@@ -117,6 +118,23 @@ def test_what_is_not_this_members() -> None:
             "--tls other/node-3": "not signed by an authority",
         }.items():
             assert said in findings(url, f"{config} {options}", 1)
+
+
+def test_a_machine_that_one_member_lacks_and_servers_of_another_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with local_cluster(port=0) as cluster:
+        with monkeypatch.context() as patch:
+            patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
+            cluster.server(2).machines = [f"{__name__}:Sluggish"]
+            cluster.server(2).start()
+        cluster.start()
+        anyio.run(cluster.wait_ready, 30)
+        said = "WARNING machines: sluggish: missing on member 1, version 1 on member 2, missing on"
+        until(lambda: said in findings(cluster.url))
+        monkeypatch.setattr(client_frames, "PROTOCOL_VERSION", 1)
+        config = f"--config {cluster.server(1).config_path}"
+        assert "Another release runs there" in findings(cluster.url, config, 1)
 
 
 def test_a_password_in_a_url_is_not_repeated() -> None:

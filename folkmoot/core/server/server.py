@@ -335,8 +335,12 @@ class Server:
             )
 
     def _self_report(self) -> dict[str, object]:
-        settings = settings_of(self.replica.config)
-        return {"host": host_facts(), "settings": settings, "events": list(self._recent.events)}
+        return {
+            "host": host_facts(),
+            "settings": settings_of(self.replica.config),
+            "machines": {name: one.type_version for name, one in self._registry.machines.items()},
+            "events": list(self._recent.events),
+        }
 
     def _log_slow(self, text: str) -> None:
         self._recent.add(text)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.journal import REVOKED, UNREAD
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -18,6 +20,8 @@ if TYPE_CHECKING:
     from tests.sim.client import SimClient
 
 EXCLUSIVE = "lock", "election"
+LEAVING_MAX = 200
+"""Batches: with low bounds each tells only one resource, however many sessions have ended."""
 FENCES, ENDS, GRANTS = 0, 1, 2
 """What happens in one entry, in this order."""
 
@@ -54,7 +58,7 @@ class OneHolder(Checker):
                 self.holdings.setdefault(done.resource, Holding())
             if done.resource in self.holdings:
                 changes += self._by_command(done)
-            if len(done.operation) == 4:
+            if len(done.operation) == 4 and done.error != LimitExceeded.code:
                 resource, token = done.operation[3]
                 changes.append((done.index, FENCES, resource, [token, int(not done.error)]))
         for one in step.applied.ended:
@@ -190,6 +194,8 @@ class NothingOwnedByTheDead(Checker):
     )
     ended_early_at: dict[int, int] = attrs.field(factory=dict)
     """Session -> log time."""
+    leaving_for: Counter[int] = attrs.field(factory=Counter)
+    """Session -> for how many batches its machines have been hearing of its end."""
 
     def step(self, step: Step) -> None:
         for one in step.applied.ended:
@@ -199,11 +205,14 @@ class NothingOwnedByTheDead(Checker):
             is_unread = one.reason == "expired" and known is not None and known.why == UNREAD
             if one.reason == REVOKED or is_unread:
                 self.ended_early_at[one.session_id] = step.batch.log_time
-        if not step.applied.ended and step.batch.last_index % 16:
-            return
         alive = step.multiplexer.sessions
+        if not (step.applied.ended or alive.leaving) and step.batch.last_index % 16:
+            return
         since = step.batch.log_time - 1000 * self.world.options.session_timeout_s
         spared = {one for one, time in self.ended_early_at.items() if time > since}
+        if self.world.options.low_bounds:
+            self.leaving_for.update(alive.leaving.keys() - spared)
+            spared |= {one for one in alive.leaving if self.leaving_for[one] <= LEAVING_MAX}
         for resource in step.multiplexer.directory.resources.values():
             owners = list(resource.sessions)
             grants: GrantQueue | None = getattr(resource.machine, "_grants", None)
