@@ -1,7 +1,14 @@
 """The product's bounds, made so low that random runs reach them.
 
 No random run has 10,000 waiters or 1,000 owned keys, so it would never come to the code that takes
-over there. Each run lowers some of these bounds, by its seed.
+over there. Each run lowers some of these bounds, by its seed. To try one that you have added:
+
+    pytest tests/primitives/test_histories.py tests/core/state/test_retention.py -k bounds
+    make sim WITH=low-bounds SEEDS=100
+    make programs
+
+A value that is taken when a module is imported, as by `Between(1, WAITERS_MAX)`, stays as it is.
+Sizes of frames, chunks and turns are in `tests/sim/scale.py`: every simulated run has those low.
 """
 
 from __future__ import annotations
@@ -36,6 +43,7 @@ PORTIONS: Bounds = {
     "core.state.entry_frame": {"DUE_MAX": FEW},
     "core.state.journal": {"NAME_MAX": (2, 4), "HAPPENINGS_MAX": (8,), "ENDED_MAX": (10,)},
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
+    "primitives._grant_queue": {"WALKED_MAX": FEW},
     "primitives._held_machine": {"GRANTED_MAX": FEW},
     "primitives._subscription": {"PAGE_MESSAGES": FEW},
     "primitives._topic_messages": {"PAGE_BYTES_MAX": BYTES},
@@ -71,10 +79,11 @@ LIMITS: Bounds = {
 @contextlib.contextmanager
 def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
     """Run the block with about half of these bounds lowered; yield which, and to what."""
-    random, drawn = Random(f"folkmoot low bounds {seed}"), {}
+    drawn = {}
     with contextlib.ExitStack() as stack:
         for place, bounds in (item for table in tables for item in table.items()):
             for name, values in bounds.items():
+                random = Random(f"folkmoot {seed} {place}.{name}")  # a new line voids no seed
                 low, is_lowered = random.choice(values), random.random() < 0.5
                 users = _users(place, name)
                 if is_lowered:
@@ -96,8 +105,7 @@ def _users(place: str, name: str) -> list[ModuleType]:
 @functools.cache
 def _sources() -> list[tuple[str, str]]:
     root = Path(folkmoot.__file__).parent
-    paths = [*root.glob("core/**/*.py"), *root.glob("primitives/*.py")]
     return [
         (".".join(path.relative_to(root.parent).with_suffix("").parts), path.read_text("utf-8"))
-        for path in sorted(paths)
+        for path in sorted(root.rglob("*.py"))
     ]

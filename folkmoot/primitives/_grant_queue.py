@@ -354,7 +354,9 @@ class GrantQueue:
     def give_inherited(self, context: Context, session: int) -> list[Claim]:
         """Give what was handed over to a session to its tasks that wait already; return those."""
         given = []
-        for claim in self.of_session(session) if self.inherited else ():
+        claims = self.of_session(session) if self.has_inherited(session) else []
+        context.worked(len(claims))
+        for claim in claims:
             mine = self._inherited_parts(session).get(claim.part)
             if mine and not claim.token and context.lives(session, claim.request):
                 inherited = next(iter(mine.values()))

@@ -212,14 +212,15 @@ class HeldMachine(WatchedMachine):
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Give to another session what one holds; what it was asked to give back, to the next."""
-        held = [one for one in self._grants.of_session(session) if one.token]
+        own = self._grants.of_session(session)
+        held = [one for one in own if one.token]
         mine = [one for one in held if one.until in (None, INHERITED)]
-        context.worked(10 * len(held))
+        context.worked(10 * len(held) + len(own) // 4)
         for claims in _by_thousands(mine):
             self.freed(context, claims, "handed over")
             for claim in claims:
                 self._grants.hand_over(context, claim, heir, until)
-        given = self._grants.give_inherited(context, heir)
+        given = self._grants.give_inherited(context, heir) if mine else []
         tokens = {claim.token for claim in given}
         for claims in _by_thousands([*given, *(one for one in mine if one.token not in tokens)]):
             self.granted(context, claims)

@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import ConditionFailed, LimitExceeded
-from folkmoot.core.state.machine import Context, QueryContext, command, query
+from folkmoot.core.state.machine import ITEM_BYTES, Context, QueryContext, command, query
 from folkmoot.core.state.signature import Between, Key, Request
 from folkmoot.primitives._waiting_machine import WaitersState, WaitingMachine
 
@@ -48,6 +48,7 @@ class LatchMachine(WaitingMachine):
         self._total: int | None = None
         self._done = 0
         self._keys: dict[str, None] = {}
+        self._keys_bytes = 0
 
     @command
     def count_down(
@@ -63,6 +64,7 @@ class LatchMachine(WaitingMachine):
         if n or self._is_news(total):
             if key and n:
                 self._keys[key] = None
+                self._keys_bytes += _bytes_of(key)
             self._done = min(self._done + n, COUNT_MAX)
             self._changed(context, total)
         return self._rest()
@@ -72,7 +74,7 @@ class LatchMachine(WaitingMachine):
         """Count anew, and up to so much."""
         context.accept()  # it has no condition, so it refuses no transaction
         if (self._total, self._done) != (total, 0):
-            self._total, self._done, self._keys = total, 0, {}
+            self._total, self._done, self._keys, self._keys_bytes = total, 0, {}, 0
             self._changed(context, None)
 
     @command
@@ -105,6 +107,11 @@ class LatchMachine(WaitingMachine):
         empty._total, empty._done, empty._keys = self._total, self._done, self._keys.copy()
         return all(name == "count_down" for name, _ in commands)
 
+    @property
+    def stored_bytes(self) -> int:
+        """What the keys take."""
+        return self._keys_bytes
+
     def is_empty(self) -> bool:
         """Say whether nothing was counted or said, and nobody waits."""
         return self._total is None and not self._done and not self._waits
@@ -116,7 +123,7 @@ class LatchMachine(WaitingMachine):
     def load(self, data: Any) -> None:
         """Take what `state` gave."""
         self._total, self._done, keys, *waits = data
-        self._keys = dict.fromkeys(keys)
+        self._keys, self._keys_bytes = dict.fromkeys(keys), sum(map(_bytes_of, keys))
         self.load_waits(waits)
 
     def _rest(self) -> int | None:
@@ -139,6 +146,10 @@ class LatchMachine(WaitingMachine):
         self.tell(context, "changed", rest)
         if rest == 0:
             self.answer_all(context, 0)
+
+
+def _bytes_of(key: str) -> int:
+    return ITEM_BYTES + len(key.encode())
 
 
 def _rest(total: int | None, done: int) -> int | None:

@@ -85,7 +85,7 @@ class RateLimiterMachine(Machine):
         others keep their places, and no more may pass than the rate says.
         """
         now = context.time * SCALE
-        if not now < place <= self._next:
+        if count > self._burst or not now < place <= self._next:
             return
         context.accept()
         context.worked(len(self._returned) // 16)

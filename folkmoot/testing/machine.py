@@ -71,6 +71,7 @@ class MachineHarness:
         self.kind = kind
         self.version = kind.type_version
         """As if all members knew the newest one. A lower one shows what old entries do."""
+        self.epoch = 0
         self.thorough = thorough
         self.log = MachineLog(kind)
         self.config = dict(config or {})

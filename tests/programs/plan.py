@@ -38,6 +38,8 @@ class Plan:
     """Proxies live as long as their process; else each step opens its resource anew, by name."""
     low_bounds: bool = False
     """Pages, grants and the like come in tiny portions: see `tests/low_bounds.py`."""
+    low_limits: bool = False
+    """Likewise; any call may then fail with LimitExceeded."""
 
     @classmethod
     def draw(cls, seed: int, steps: Collection[str]) -> Plan:
@@ -56,6 +58,7 @@ class Plan:
             keeps_proxies=random.random() < 0.5,
             outbox_max=random.choice((2, 3, *[ROOMY] * 6)),
             low_bounds=random.random() < 0.4,
+            low_limits=random.random() < 0.2,
         )
 
     def has(self, *kinds: str | frozenset[str]) -> bool:

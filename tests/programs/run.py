@@ -20,7 +20,7 @@ import anyio
 
 import folkmoot
 from folkmoot.testing import Simulation, simulate
-from tests.low_bounds import PORTIONS, lowered
+from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.programs.steps import USES, Failed, Function, audit_once
 from tests.programs.world import LOSSES, Turn, User, World
@@ -54,7 +54,8 @@ def run(seed: int, plan: Plan) -> World:
             raise Wrong(world.problems[0])
         return world
 
-    with lowered(seed, PORTIONS if plan.low_bounds else {}) as bounds:
+    tables = PORTIONS if plan.low_bounds else {}, LIMITS if plan.low_limits else {}
+    with lowered(seed, *tables) as bounds:
         return simulate(main, seed=seed)
 
 
@@ -219,6 +220,8 @@ class Run:
         excused: list[type[Exception]] = [Failed, *turn.excused]
         if plan.outbox_max < ROOMY:
             excused.append(folkmoot.Overloaded)
+        if plan.low_limits:
+            excused.append(folkmoot.LimitExceeded)
         if plan.has("delete"):
             excused.append(folkmoot.ResourceDeleted)
         if plan.has(OUTAGES, "delete", "evict") or user.is_ending:

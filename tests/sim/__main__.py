@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.planted.registry import TWINS
 from tests.sim.campaign import LONG_RUN, Tally, run_all, with_bug
 from tests.sim.checks import Violation
@@ -67,6 +68,9 @@ def _parser() -> argparse.ArgumentParser:
 
 def _run_one(options: Options, arguments: argparse.Namespace) -> int:
     print(options.describe())
+    if options.low_bounds:
+        with lowered(options.seed, PORTIONS, LIMITS) as bounds:
+            _progress(f"low bounds: {bounds}")
     if arguments.html:
         arguments.html.write_text(draw(options, _suffix(arguments)), encoding="utf-8")
         _progress(f"drawn: {arguments.html}")

@@ -22,9 +22,10 @@ STORED_SEEDS = 3000
 """Seeds below this are stored for planted bugs: a new option leaves their runs as they are."""
 CHURN_RATE = 0.9
 """Changes of members a second: more than any seed draws."""
-CHANGES = ("nothing", "members", "churn", "mix-ups", "policy", "releases")
+CHANGES = ("nothing", "members", "churn", "mix-ups", "policy", "releases", "low-bounds")
 """What alone is to change about the cluster: nothing; its members; the same, often; disks,
-addresses and clusters are mixed up, too; access rules and quotas; the release that servers run.
+addresses and clusters are mixed up, too; access rules and quotas; the release that servers run;
+nothing, and the bounds of the code are low.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -268,6 +269,8 @@ class Options:
         """The same run, in which this changes: one of CHANGES."""
         if changes == "nothing":
             return self
+        if changes == "low-bounds":
+            return attrs.evolve(self, low_bounds=True)
         if changes == "policy":
             rate = random.Random(f"folkmoot policy {self.seed}").uniform(0.5, 4.0)
             return attrs.evolve(self, policy_rate=round(rate, 3))

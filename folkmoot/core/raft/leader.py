@@ -33,7 +33,7 @@ from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
 from folkmoot.core.raft.heartbeat_rounds import Rounds
 from folkmoot.core.raft.membership import Configuration
 from folkmoot.core.raft.messages import AppendReply
-from folkmoot.core.raft.quorum import committed, quorum_contact
+from folkmoot.core.raft.quorum import VoteResult, committed, quorum_contact, vote_result
 from folkmoot.core.raft.reads import LeaderReads
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
@@ -222,6 +222,16 @@ class LeaderState:
             return []
         reachable = self._reachable(self._state.now)
         return [one.peer for one in below if one in reachable]
+
+    def followers_awaited(self) -> list[NodeId]:
+        """Return the voters among those, if no majority takes entries without them."""
+        state, below = self._state, self.followers_below_log()
+        if not below:
+            return []
+        able = {one.peer: one.peer not in below for one in self._reachable(state.now)}
+        if vote_result(able | {state.node_id: True}, state.configuration.quorums) is VoteResult.WON:
+            return []
+        return [peer for peer in below if state.configuration.is_voter(peer)]
 
     def needs_snapshot(self, peer: NodeId) -> bool:
         """Return whether only the snapshot can help `peer`, heard from or not."""

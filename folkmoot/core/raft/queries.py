@@ -129,6 +129,10 @@ class RaftQueries:
         """Return whom only the snapshot can help, of those heard from in an election timeout."""
         return [] if self._leader is None else self._leader.followers_below_log()
 
+    def followers_awaited(self) -> list[NodeId]:
+        """Return those of them without whom nothing can be committed."""
+        return [] if self._leader is None else self._leader.followers_awaited()
+
     def needs_snapshot(self, peer: NodeId) -> bool:
         """Return whether this server leads, and only the snapshot can help `peer`."""
         return self._leader is not None and self._leader.needs_snapshot(peer)

@@ -369,6 +369,6 @@ def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
 def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:
     return (
         f"cluster {cluster_id.hex()} has begun, and the data directory of member {node_id} is new: "
-        "start it on the one that it had; if that is lost, let the cluster take it in anew, with "
-        "--address and --join in the place of the list of members"
+        "start it on the one that it had; if that is lost, let the cluster take it in anew: add "
+        "--join with the client address of another member"
     )

@@ -110,6 +110,8 @@ class Server:
         rng: Random | None = None,
     ) -> None:
         self.config = config
+        self._lists_others = len(config.members) > 1
+        """As it was configured: `config` loses the list where this server has joined later."""
         self.transport = transport
         self.clock = clock
         self.unix_clock = unix_clock or clock
@@ -327,7 +329,7 @@ class Server:
         """Warn of a server that began alone, and has not been told of the others since."""
         members = self.replica.raft.configuration.members
         others = [one.client_address for i, one in members.items() if i != config.node_id]
-        if others and not (config.members or config.join.addresses or config.is_embedded):
+        if others and not (self._lists_others or config.join.addresses or config.is_embedded):
             log.warning(
                 "if its data directory was lost or not mounted, this server would begin a cluster "
                 "of its own: add --join %s to its command",

@@ -43,6 +43,8 @@ class ArchiveReader:
     archive: ArchivePort
     waiting: deque[_AskedBytes] = attrs.field(factory=deque)
     """What is to be read for it, in order."""
+    is_urgent: bool = False
+    """Nothing is committed until it has the archive: the rate does not hold for it."""
 
     @property
     def size_bytes(self) -> int:
@@ -112,6 +114,9 @@ class ArchiveReads:
         burst_bytes = max(self._bytes_per_s * BURST_S, 1.0)
         self._allowance = min(self._allowance + passed_s * self._bytes_per_s, burst_bytes)
         self._refilled_at = now
+        for urgent in [one for one in self._readers if one.is_urgent]:
+            while urgent.waiting:
+                self._read(urgent, urgent.waiting.popleft())
         while self._allowance > 0:
             reader = next((one for one in self._readers if one.waiting), None)
             if reader is None:
@@ -124,7 +129,8 @@ class ArchiveReads:
         return now + BURST_S / 4 if any(one.waiting for one in self._readers) else math.inf
 
     def _read(self, reader: ArchiveReader, read: _AskedBytes) -> None:
-        self._allowance -= read.size_bytes
+        if not reader.is_urgent:
+            self._allowance -= read.size_bytes
 
         def reply(data: Any) -> None:
             if reader in self._readers:

@@ -6,7 +6,8 @@ the loop.
 Whom only a snapshot can help, consensus knows (`Raft.followers_below_log`). The newest snapshot is
 pinned and offered; from then on the follower asks. What is sent is bounded three ways: per follower
 by what it may ask for at once, in all by a rate (core/snapshot/archive_reads.py), and in time, as
-an archive that its follower does not ask for is given up, and its files with it.
+an archive that its follower does not ask for is given up, and its files with it. The rate is there
+for the clients' sake, so it does not hold while they wait for this very follower.
 
 While an archive is sent, the log behind it must not be trimmed, or the follower could not go on
 from it: `oldest` tells (bugs E7). Where the log is trimmed all the same, as it has become too long,
@@ -124,6 +125,9 @@ class SnapshotSender:
         below = self._raft.followers_below_log()
         for peer in below:
             self._offer(peer, now)
+        awaited = self._raft.followers_awaited()
+        for peer, one in self._sendings.items():
+            one.reader.is_urgent = peer in awaited
         if self._opened is not None and not below:
             self._reads.remove(self._opened)
             self._opened = None

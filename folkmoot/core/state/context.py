@@ -130,6 +130,7 @@ class EntryContext(ReadContext):
         "bereft",
         "dirty",
         "effect",
+        "epoch",
         "failed",
         "first_index",
         "handed",
@@ -168,6 +169,7 @@ class EntryContext(ReadContext):
         self.retained = 0
         self.levels: Levels = {}
         """What all members know (core/levels.py), as of this entry."""
+        self.epoch = 0
         self.is_first_release = False
         """Whether the entry's leader ran 0.1.0, which knew no levels. Its batches did more, and
         what it acknowledged behind them may rest on that: so they are applied as it did.

@@ -100,6 +100,13 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    @property
+    def epoch(self) -> int:
+        """How often the cluster was made anew, from a backup or by a recovery. Where it has risen,
+        commands may have been lost whose answers are known outside; `index` is beyond them all.
+        """
+        ...
+
     def accept(self) -> None:
         """Say that this command is not refused, and begins to change something.
 

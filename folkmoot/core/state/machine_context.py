@@ -61,3 +61,8 @@ class MachineContext:
     def version(self) -> int:
         """The version of the machine that all members know (see `Context.version`)."""
         return self._entry.version
+
+    @property
+    def epoch(self) -> int:
+        """How often the cluster was made anew (see `Context.epoch`)."""
+        return self._entry.epoch

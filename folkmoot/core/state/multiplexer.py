@@ -83,8 +83,6 @@ class Multiplexer:
         self.index = 0
         self.time = 0
         self._unix_offset = 0
-        self.epoch = 0
-        """How often a backup was restored to begin the cluster anew."""
         self.sessions = SessionTable(limits.kept_bytes_max, limits.sessions_max)
         self._deadlines = Deadlines()
         self._changes = Changes(self._deadlines)
@@ -175,6 +173,11 @@ class Multiplexer:
         # Under access rules, who may read a resource may not see where other clients are.
         told = self.journal.explain(name, with_origins=not self.sessions.policy.is_on)
         return {"type": kind, **told}
+
+    @property
+    def epoch(self) -> int:
+        """How often a backup was restored to begin the cluster anew."""
+        return self._frame.context.epoch
 
     @property
     def levels(self) -> Levels:
@@ -361,7 +364,8 @@ class Multiplexer:
         found = cls(registry, limits)
         restore = Restore(found.directory, found.sessions, found._deadlines, source, known)
         yield from restore.run()
-        found.index, found.time, found.epoch = restore.index, restore.time, restore.epoch
+        found.index, found.time = restore.index, restore.time
+        found._frame.context.epoch = restore.epoch
         found.levels = restore.levels
         found.unix_offset = restore.unix_offset
         found.journal.begin(restore.time, restore.unix_offset or 0)
@@ -511,7 +515,7 @@ class Multiplexer:
         for session in list(self.sessions):
             self._frame.end(session, "restored")
         self.sessions.leave_at = 0
-        self.epoch = epoch
+        self._frame.context.epoch = epoch
 
     def _findings(self, group: Group, index: int) -> None:
         """Pass on what a member found, and look at the machines that it could not save."""

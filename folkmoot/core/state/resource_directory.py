@@ -271,6 +271,7 @@ class Directory(PolicyCommands):
         until = context.time + min(within_ms, OFFERED_MAX_MS)
         names = _Names()
         for resource in _some(context, found):  # the rest ends with the old session
+            context.count_work(LOSS)
             names.append(resource.name)
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)

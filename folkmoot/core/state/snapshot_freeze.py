@@ -178,15 +178,16 @@ class Freeze:
     def step(self, bytes_max: int) -> bool:
         """Serialise about so many bytes of records, one at least; say whether it has ended.
 
-        Where something has `failed` it has no result, and is to be given up.
+        Where something has `failed` it has no result, and is to be given up. It goes on to its end
+        all the same: else each machine that fails would cost a compaction of its own.
         """
-        while self._pending and bytes_max > 0 and not self.failed:
+        while self._pending and bytes_max > 0:
             bytes_max -= self._take(*self._pending.popitem())
-        while self._copies and bytes_max > 0 and not self.failed:
+        while self._copies and bytes_max > 0:
             key, snapshot = self._copies.popitem()
             record = self._frozen.records[key] = Session.encode(snapshot)
             bytes_max -= _RECORD_BYTES + len(record)
-        return not (self._pending or self._copies) or self.failed != []
+        return not (self._pending or self._copies)
 
     def things(self) -> dict[RecordKey, Session | Resource | None]:
         """Return all that had changed."""

@@ -93,6 +93,10 @@ class _TrialContext:
     def version(self) -> int:
         return self._entry.version
 
+    @property
+    def epoch(self) -> int:
+        return self._entry.epoch
+
     def accept(self) -> None:
         raise _Accepted
 
@@ -238,8 +242,7 @@ class Together:
             context.resource, trial.index = resource, context.index + 1 + position
             try:
                 events = _checked_events(events + resource.machine.count_claims())
-                if len(resource.sessions) > 1:
-                    events = _checked_events(events + resource.machine.events_of(name, args))
+                events = _checked_events(events + resource.machine.events_of(name, args))
                 function(resource.machine, trial, *args)
             except _Accepted:
                 continue
@@ -291,8 +294,7 @@ class Together:
             context.heed(resource, _call(name, position))
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.machine.count_claims())
-        if len(resource.sessions) > 1:
-            plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
+        plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None

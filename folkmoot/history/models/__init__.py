@@ -19,7 +19,7 @@ MODELS: dict[str, Callable[[Resource], Iterator[Part]]] = {
     "double_barrier": barriers.double_barrier,
     "election": grants.holders,
     "group": maps.by_key,
-    "id_generator": numbers.counter,
+    "id_generator": numbers.id_generator,
     "latch": numbers.latch,
     "list": lists.sequence,
     "lock": grants.holders,

@@ -49,13 +49,13 @@ def _bounds(config: dict[str, Any]) -> Bounds:
     return Bounds(**{name: config[name] for name in Bounds._fields if name in config})
 
 
-def counter(resource: Resource) -> Iterator[Part]:
+def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part]:
     """The state is the value. A change is refused if, and only if, it would leave the bounds."""
     given = {_bounds(config) for config in resource.configs}
     zeros = {min(max(0, low), high) for low, high in given}
     if len(zeros) != 1:
         return  # an idle counter is made anew by the next client, so it may jump between them
-    (zero,) = zeros
+    zero = zeros.pop() if begins_at_zero else UNKNOWN
     # Any of the clients may have made it. An older counter may have bounds that none of them names.
     lows, highs = zip(*given, strict=True)
     widest = Bounds(min(lows), max(highs)) if resource.is_new else Bounds()
@@ -84,6 +84,11 @@ def counter(resource: Resource) -> Iterator[Part]:
             case name, "" if name == DELETED:
                 part.add(call, becomes, zero)
     yield part
+
+
+def id_generator(resource: Resource) -> Iterator[Part]:
+    """A counter that may begin anywhere, as it does in a restored cluster."""
+    return counter(resource, begins_at_zero=False)
 
 
 class Latch(NamedTuple):

@@ -60,6 +60,21 @@ def test_the_replayed_and_compacted_state_is_the_members_own(*, compacted: bool)
     assert member.files.contents() == before, "it only reads"
 
 
+def test_it_is_saved_without_all_machines_that_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces a rescue that failed as soon as there were two of them."""
+    world = filled(compacted=False)
+    for name in "ab":
+        world.do([[name, "tally", 1, {}], "put", ["a", 1]])
+    world.leader.desk.store.close()
+    store = LogStore.open(OverlayFiles(world.leader.files, MemoryFiles()), STORAGE, None)
+    replay = Replay(store, CONFIG, REGISTRY)
+    finish(replay.restore())
+    finish(replay.apply())
+    monkeypatch.setattr(Tally, "remainder", lambda _: 1 << 70)
+    finish(replay.compact())
+    assert {one.name for one in replay.state.directory.broken.values()} == {"tally", "a", "b"}
+
+
 class MendedShelf(Shelf):
     """Does not fail any more."""
 

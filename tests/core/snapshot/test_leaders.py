@@ -374,3 +374,16 @@ def test_a_slow_rate_does_not_send_anything_twice() -> None:
     world.until(lambda: recorder.sent_bytes() > 4000, seconds=60)
     sent = Counter((c.file_number, c.offset) for c in messages(recorder.frames, Chunk))
     assert max(sent.values()) == 1
+
+
+def test_the_rate_does_not_hold_while_nothing_is_committed_without_the_follower() -> None:
+    """Reproduces clients that lost their sessions while the only other server was sent a snapshot
+    at the rate that is meant to spare them.
+    """
+    world = world_of(storage=attrs.evolve(STORAGE, transfer_bytes_per_s=1024))
+    leader = world.elect()
+    world.run(3)
+    assert world[3].receiving, "the rate holds as long as two can commit"
+    world[3 - world.leader_id].kill()
+    world.until(lambda: world[3].events(SnapshotTaken), seconds=2)
+    assert leader.desk.store.snapshot.size_bytes > 10 * 1024

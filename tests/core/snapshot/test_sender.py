@@ -62,6 +62,9 @@ class Consensus:
     def followers_below_log(self) -> list[NodeId]:
         return sorted(self.below)
 
+    def followers_awaited(self) -> list[NodeId]:
+        return []
+
     def needs_snapshot(self, peer: NodeId) -> bool:
         return peer in self.below
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state.context import LOSS
 from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
@@ -68,3 +70,20 @@ def test_an_offer_leaves_only_as_much_as_one_batch_may(monkeypatch: pytest.Monke
     session = log.mux.sessions.get(old.id)
     assert session is not None
     assert list(session.opened) == ids[3:]
+
+
+def test_the_heirs_waits_count_as_work_and_only_where_something_is_handed_over() -> None:
+    """Reproduces a frame of `take_over` that kept all servers busy for half a minute."""
+    log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+    holding, empty_handed, heir = log.client(), log.client(), log.client()
+    semaphore = holding.do(0, "open", "s", "semaphore", 1, {"permits": 2})
+    holding.do(semaphore, "acquire", 1, 0)
+    empty_handed.do(semaphore, "withdraw", 1)
+    for request in range(1, 501):
+        heir.do(semaphore, "acquire", request, None, 2)
+    work = []
+    for old in holding, empty_handed:
+        old.do(0, "offer", hash_secret(SECRET), 5000, [semaphore])
+        assert heir.do(0, "take_over", old.id, SECRET, 5000) == ["s"]
+        work.append(log.mux._frame.context.told)
+    assert work[0] > 500 > work[1] >= 2 * LOSS

@@ -429,6 +429,9 @@ def test_the_events_of_commands_by_id_add_up(monkeypatch: pytest.MonkeyPatch) ->
     assert codes(together(client, [a, "change", [1]])) == [None, 6]
     answers = together(client, [a, "change", [1]], [b, "change", [1]])
     assert codes(answers) == [1, "not_done", "limit_exceeded"]
+    client.do(0, "close", [a, b])  # so only the watcher has them open
+    answers = together(client, [a, "change", [1]], [b, "change", [1]])
+    assert codes(answers) == [1, "not_done", "limit_exceeded"]
 
 
 @pytest.mark.parametrize(

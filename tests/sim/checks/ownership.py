@@ -190,7 +190,7 @@ class NothingOwnedByTheDead(Checker):
     rule = (
         "H8, I2: what a session owned or waited for is gone in the entry that ends it; if it ends "
         "early (a right is revoked, or too much is unread), one timeout later, as its client may "
-        "still count on it"
+        "still count on it. With low bounds, within LEAVING_MAX batches"
     )
     ended_early_at: dict[int, int] = attrs.field(factory=dict)
     """Session -> log time."""

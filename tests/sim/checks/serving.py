@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.raft.quorum import committed
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.types import ConnectionState
 from tests.sim.checks import Checker, Step
@@ -60,7 +59,7 @@ class ServedSoon(Checker):
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
-        if served or not self._commits(leader):
+        if served:
             return
         if client in self._over_quota:
             # It was sent away for its rate, or waits until the session of an earlier life expires.
@@ -83,20 +82,9 @@ class ServedSoon(Checker):
         )
         clients = tuple((one.name, one.is_paused) for one in world.clients.values())
         disturbances = tuple(world.trace.counts.get(name, 0) for name in DISTURBANCES)
-        led = leader and (leader.raft.term, leader.raft.configuration.index, self._commits(leader))
+        led = None if leader is None else (leader.raft.term, leader.raft.configuration.index)
         is_misled = world.strangers.present is not None
         return world.network.changes, is_misled, members, clients, disturbances, led
-
-    def _commits(self, leader: Member) -> bool:
-        """Whether a majority can take the leader's entries. A server that waits for a snapshot
-        answers heartbeats, so the leader stays; but it takes none, for as long as the rate says.
-        """
-        raft = leader.raft
-        waiting = raft.followers_below_log()
-        if not waiting:
-            return True
-        able = {one.node_id: 1 for one in self.world.up if one.node_id not in waiting}
-        return committed(able, raft.configuration.quorums) > 0
 
     @staticmethod
     def _lags(member: Member, index: int) -> bool:
