@@ -176,10 +176,10 @@ class Feed:
     def join(self, watch: Watch[Any], resource: ResourceHandle) -> int:
         """Add a watch; return its number."""
         number = next(self._numbers)
+        self._filters.add(number, *watch.source.filter)  # first, as it may refuse
         if not self._watches:
             resource.listen(self)
         self._watches[number] = watch
-        self._filters.add(number, *watch.source.filter)
         return number
 
     def leave(self, number: int, resource: ResourceHandle, end: FolkmootError | None) -> None:

@@ -706,3 +706,16 @@ def test_a_wait_that_is_refused_before_it_is_sent_leaves_no_listener() -> None:
         assert not latch._resource.listeners
 
     run(program)
+
+
+def test_a_watch_too_many_leaves_no_listener(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("folkmoot.primitives._subscriptions.ALL_FILTERS_MAX", 1)
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        flags = a.map("flags")
+        async with flags.watch():
+            with pytest.raises(folkmoot.LimitExceeded):
+                await flags.watch().__aenter__()
+        assert not flags._resource.listeners
+
+    run(program)

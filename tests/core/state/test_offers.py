@@ -76,7 +76,7 @@ def test_the_heirs_waits_count_as_work_and_only_where_something_is_handed_over()
     """Reproduces a frame of `take_over` that kept all servers busy for half a minute."""
     log = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
     holding, empty_handed, heir = log.client(), log.client(), log.client()
-    semaphore = holding.do(0, "open", "s", "semaphore", 1, {"permits": 2})
+    semaphore = holding.open("s", "semaphore", permits=2)
     holding.do(semaphore, "acquire", 1, 0)
     empty_handed.do(semaphore, "withdraw", 1)
     for request in range(1, 501):
