@@ -21,7 +21,7 @@ import pytest
 
 import folkmoot
 from benchmarks import sizes
-from folkmoot.core.config import NodeConfig
+from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.node import Node
 from tests.faults.wire import members
@@ -47,6 +47,8 @@ async def durable_nodes(directory: Path) -> AsyncIterator[list[Node]]:
                         node_id=member.node_id,
                         members=everyone,
                         data_dir=str(directory / str(member.node_id)),
+                        # On a busy disk syncs would go to a thread, and take a turn more each.
+                        storage=StorageConfig(inline_sync_max_s=0.1),
                     )
                 )
             )

@@ -64,7 +64,7 @@ If a majority of the old members can still be started, do that instead."""
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
-    help="How far tokens and versions are moved up. Take twice as much where the same "
+    help="How far tokens, versions and ids are moved up. Take twice as much where the same "
     "old cluster was recovered or restored before.  [default 300000000]",
 )
 @click.option("--yes", is_flag=True, help="Do not ask.")

@@ -217,7 +217,7 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
-    help="How far indexes, so tokens and versions, are moved up.  [default 1000000000]",
+    help="How far indexes, so tokens, versions and ids, are moved up.  [default 1000000000]",
 )
 @_decrypt_with
 @click.pass_obj

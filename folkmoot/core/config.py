@@ -144,8 +144,8 @@ class StorageConfig:
     """The same, while a follower that answers still needs it. Beyond it, it is sent the snapshot.
     """
     transfer_bytes_per_s: int = _number(16 << 20, 1 << 10, 1 << 40)
-    """A server sends snapshots no faster, to all followers and into all backups together; but for
-    a follower without which nothing can be committed.
+    """A server sends snapshots no faster, to all followers and into all backups together. The limit
+    is lifted for a follower without which nothing can be committed.
     """
     keyring: str = attrs.field(default="", validator=_text)
     """The file with the keys that encrypt log, snapshots and backups, as `folkmoot keyring init`

@@ -355,7 +355,7 @@ class GrantQueue:
         """Give what was handed over to a session to its tasks that wait already; return those."""
         given = []
         claims = self.of_session(session) if self.has_inherited(session) else []
-        context.worked(len(claims))
+        context.worked(len(claims) // 2)
         for claim in claims:
             mine = self._inherited_parts(session).get(claim.part)
             if mine and not claim.token and context.lives(session, claim.request):

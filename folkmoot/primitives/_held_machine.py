@@ -215,7 +215,7 @@ class HeldMachine(WatchedMachine):
         own = self._grants.of_session(session)
         held = [one for one in own if one.token]
         mine = [one for one in held if one.until in (None, INHERITED)]
-        context.worked(10 * len(held) + len(own) // 4)
+        context.worked(10 * len(held) + (len(own) - len(held)) // 4)
         for claims in _by_thousands(mine):
             self.freed(context, claims, "handed over")
             for claim in claims:

@@ -15,16 +15,15 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.counter import Counter
+from folkmoot.primitives.id_generator_machine import BLOCK_MAX
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
-BLOCK_MAX = 1 << 32
-
 
 @instead({"with": "await ids.next()", "await": "await ids.next()", "for": "await ids.next()"})
 class IdGenerator(Proxy):
-    """Numbers from 1 on, each given out once, to one task in one process.
+    """Numbers, each given out once, to one task in one process. They skip ahead after a restore.
 
     Making one does no I/O. With a block of 100, say, only every hundredth id asks the cluster; what
     is left of a block when the process ends is lost. Ids of one object rise: keep it.

@@ -3,17 +3,22 @@
 Pure: no I/O, no clock, no randomness. `id_generator.py` is the other half.
 
 A cluster that is made from a backup does not know which ids the old one gave out after it, not even
-which generators there were. So each skips as many as the index of its first entry in the new
-cluster, which is more than the bump (core/snapshot/new_cluster.py).
+which generators there were. So when it is first used there, each skips as far as the log's index
+has moved since it skipped last. That is more than the bump (core/snapshot/new_cluster.py). Ids are
+then ahead by the sum of all bumps and no more, like tokens: so one bump serves for both.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Self
+from typing import Annotated, Any, Self
 
-from folkmoot.core.state.machine import Context, command
+from folkmoot.core.state.machine import Context, command, operates
+from folkmoot.core.state.signature import Between
 from folkmoot.primitives.counter_machine import CounterMachine
+
+BLOCK_MAX = 1 << 32
+Block = Annotated[int, Between(1, BLOCK_MAX)]
 
 
 class IdGeneratorMachine(CounterMachine):
@@ -26,18 +31,32 @@ class IdGeneratorMachine(CounterMachine):
         super().__init__(config)
         self._epoch = 0
         """The cluster's, when ids were given out last."""
+        self._skipped = 0
+        """How many it has skipped in all: the index at which it did so last."""
 
     @command
-    def add(self, context: Context, n: int) -> tuple[int, int]:
+    def add(self, context: Context, n: Block) -> tuple[int, int]:
         """Give out `n` ids. Returns (the last of them, revision)."""
-        skipped = 0 if context.epoch == self._epoch else context.index
-        answer = super().add(context, skipped + n)
-        self._epoch = context.epoch
+        skipped = self._skipped if context.epoch == self._epoch else context.index
+        answer = super().add(context, skipped - self._skipped + n)
+        self._epoch, self._skipped = context.epoch, skipped
         return answer
+
+    @command
+    @operates
+    def set(self, context: Context, value: int) -> int:
+        """Set the last id. Not for whoever may take ids: a lower one gives them out again."""
+        return super().set(context, value)
+
+    @command
+    @operates
+    def compare_and_set(self, context: Context, expected: int, value: int) -> int | None:
+        """Likewise, if it is `expected`."""
+        return super().compare_and_set(context, expected, value)
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the epoch as well."""
-        empty._epoch = self._epoch
+        empty._epoch, empty._skipped = self._epoch, self._skipped
         return super().draft(empty, commands)
 
     def is_empty(self) -> bool:
@@ -46,10 +65,10 @@ class IdGeneratorMachine(CounterMachine):
 
     def state(self) -> Any:
         """Return the epoch as well, unless it is the first."""
-        return [*super().state(), self._epoch] if self._epoch else super().state()
+        return super().state() + ([self._epoch, self._skipped] if self._epoch else [])
 
     def load(self, data: Any) -> None:
         """Take what `state` gave."""
-        value, waiters, *epoch = data
+        value, waiters, *more = data
         super().load([value, waiters])
-        self._epoch = epoch[0] if epoch else 0
+        self._epoch, self._skipped = more or (0, 0)

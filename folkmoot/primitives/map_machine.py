@@ -313,9 +313,7 @@ class MapMachine(SubscribedMachine):
         keys = list(islice(walk, CLEAR_KEYS_MAX))
         if keys:
             context.accept()
-            context.worked(len(keys))
-        for key in keys:
-            self._remove(context, key, "removed")
+            self._remove_many(context, keys, "removed")
         return context.index, len(keys)
 
     @command
@@ -422,13 +420,15 @@ class MapMachine(SubscribedMachine):
         """Forget what the session subscribed to, and remove what it owned."""
         self.cut_subscriptions(context, session)
         owned = self._owned.get(session)
-        if not owned:
-            return
-        keys = sorted(owned)
+        if owned:
+            self._remove_many(context, sorted(owned), "left")
+
+    def _remove_many(self, context: Context, keys: list[str], kind: str) -> None:
+        """Remove keys, and tell of each; where that is too much, have watches look anew."""
         context.worked(len(keys))
         is_told = len(keys) <= CLEAR_KEYS_MAX and self._subscriptions.are_few(keys, EVENTS_MAX)
         for key in keys:
-            self._remove(context, key, "left" if is_told else "")
+            self._remove(context, key, kind if is_told else "")
         if not is_told:
             context.publish(self._subscriptions.everybody(), MISSED)
 

@@ -1261,7 +1261,7 @@ class Group(Proxy[_group.Group[V]], Generic[V]):
 
 @instead({"with": "ids.next()", "await": "ids.next()", "for": "ids.next()"})
 class IdGenerator(Proxy[_id_generator.IdGenerator]):
-    """Numbers from 1 on, each given out once, to one task in one process.
+    """Numbers, each given out once, to one task in one process. They skip ahead after a restore.
 
     Making one does no I/O. With a block of 100, say, only every hundredth id asks the cluster; what
     is left of a block when the process ends is lost. Ids of one object rise: keep it.

@@ -72,6 +72,7 @@ class MachineHarness:
         self.version = kind.type_version
         """As if all members knew the newest one. A lower one shows what old entries do."""
         self.epoch = 0
+        """Raise it, and `index`, to see what the machine does in a restored cluster."""
         self.thorough = thorough
         self.log = MachineLog(kind)
         self.config = dict(config or {})

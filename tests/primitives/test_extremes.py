@@ -19,8 +19,16 @@ from folkmoot.transport.codec import pack
 from tests.primitives.harness import Harness
 from tests.tables import TABLES, drawn
 
-POWERS = (10, 16, 27, 30, 31, 32, 40, 50, 53, 62, 63, 64)
-NUMBERS = [0, 1, 2, -1, -(1 << 63), *((1 << n) - less for n in POWERS for less in (0, 1))][:-2]
+POWERS = (10, 16, 27, 30, 31, 32, 40, 50, 53, 62, 63)
+NUMBERS = [
+    0,
+    1,
+    2,
+    -1,
+    -(1 << 63),
+    *((1 << n) - less for n in POWERS for less in (0, 1)),
+    (1 << 64) - 1,
+]
 LONG = 4000
 SEEDS, STEPS = 100, 40
 

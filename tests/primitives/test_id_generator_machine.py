@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import pytest
+
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.errors import BadCommand
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_restored
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.id_generator_machine import IdGeneratorMachine
 from tests.core.scratch import Log
 from tests.core.state.test_together import together
+from tests.primitives.harness import Harness
 
 
 def test_each_generator_skips_ahead_once_in_each_epoch() -> None:
@@ -25,3 +30,12 @@ def test_each_generator_skips_ahead_once_in_each_epoch() -> None:
     assert (first, second) == (index + 1, index + 2)
     log.restart()
     assert client.do(new_id, "add", 1)[0] == second + 1
+    log.batch(encode_restored(2))
+    assert log.client().do(new_id, "add", 1)[0] == log.mux.index + 4, "no further than tokens"
+
+
+def test_who_may_take_ids_cannot_have_them_given_out_again() -> None:
+    assert IdGeneratorMachine.actions["set"] == "admin"
+    assert IdGeneratorMachine.actions["compare_and_set"] == "admin"
+    with pytest.raises(BadCommand):
+        Harness(IdGeneratorMachine).command(1, "add", -3)

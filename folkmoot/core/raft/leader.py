@@ -224,7 +224,7 @@ class LeaderState:
         return [one.peer for one in below if one in reachable]
 
     def followers_awaited(self) -> list[NodeId]:
-        """Return the voters among those, if no majority takes entries without them."""
+        """Return the voters that need the snapshot, if no majority takes entries without them."""
         state, below = self._state, self.followers_below_log()
         if not below:
             return []

@@ -130,7 +130,7 @@ class RaftQueries:
         return [] if self._leader is None else self._leader.followers_below_log()
 
     def followers_awaited(self) -> list[NodeId]:
-        """Return those of them without whom nothing can be committed."""
+        """Return the voters that need the snapshot, if nothing is committed without them."""
         return [] if self._leader is None else self._leader.followers_awaited()
 
     def needs_snapshot(self, peer: NodeId) -> bool:

@@ -111,7 +111,9 @@ class Server:
     ) -> None:
         self.config = config
         self._lists_others = len(config.members) > 1
-        """As it was configured: `config` loses the list where this server has joined later."""
+        """Then it would not begin alone on an empty directory. Noted here, as `config` loses the
+        list where this server has joined later.
+        """
         self.transport = transport
         self.clock = clock
         self.unix_clock = unix_clock or clock

@@ -40,7 +40,7 @@ from folkmoot.core.state.machine_faults import (
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.transport.codec import pack
+from folkmoot.transport.codec import pack, unpack
 
 T = TypeVar("T")
 TOLD_MAX = 50_000
@@ -54,6 +54,10 @@ did not read, which takes some 10 ms; then the next ones go on.
 """
 FIRST_ASIDE_MAX = 50_000
 """The same in entries of 0.1.0."""
+FLOOD_MAX = 50_000
+"""Events of one resource in one entry. Beyond it no more go to its subscribers: they are told to
+look anew. So no machine stalls the servers with thousands of changes for thousands of watchers.
+"""
 LOSS = 10
 """As how many events it counts that a machine hears of a session's end, or of one that does not
 read.
@@ -62,6 +66,7 @@ WORDS_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
 ITEMS_MAX = 1 << 16
 """Items that one entry may own."""
+_IMMUTABLE = frozenset({bytes, str, int, float, bool, type(None)})
 _NONE_MAY = 1 << 64
 """As `EntryContext.retained`: an index that no entry has."""
 
@@ -113,10 +118,11 @@ class EntryContext(ReadContext):
       deadline: a command that raises a CommandError must not have done so, nor retained.
     - `retained` is the index of the last entry that came to own items; beyond all indexes while a
       machine is called that is not executing a command.
-    - Between entries `unsettled` is False, and `overflowed` and `bereft` are empty.
+    - Between entries `unsettled` is False, and `overflowed`, `flooded` and `bereft` are empty.
     """
 
     __slots__ = (
+        "_addressed",
         "_broken",
         "_bytes_max",
         "_changes",
@@ -133,6 +139,7 @@ class EntryContext(ReadContext):
         "epoch",
         "failed",
         "first_index",
+        "flooded",
         "handed",
         "is_first_release",
         "is_full",
@@ -203,6 +210,10 @@ class EntryContext(ReadContext):
         """By resource: what it did at the index `published` that was no event."""
         self.publications: dict[int, list[int]] = {}
         """By resource: which sessions it has told something at the index `published`."""
+        self._addressed: Counter[int] = Counter()
+        """By resource: how many it has addressed at that index, be they there or not."""
+        self.flooded: dict[int, Resource] = {}
+        """Resources of which events were left out in this entry (FLOOD_MAX)."""
         self.published = 0
         self.is_full = False
         """Whether this batch has told more than TOLD_MAX."""
@@ -293,6 +304,7 @@ class EntryContext(ReadContext):
         self.published = self.index
         self.publications.clear()
         self.silent_work.clear()
+        self._addressed.clear()
 
     def begin_period(self) -> None:
         """Book retained and superseded items to the ledger of the period that has begun."""
@@ -316,6 +328,8 @@ class EntryContext(ReadContext):
         index = self.effect = self.index
         if self.published != index:
             self._forget_entry()
+        if type(sessions) is not int and not keep and self._is_flooding(sessions):
+            return
         targets = (sessions,) if type(sessions) is int else sessions
         if isinstance(targets, (set, frozenset)):
             targets = sorted(targets)
@@ -356,11 +370,30 @@ class EntryContext(ReadContext):
                     self.overflowed.setdefault(session_id, {}).setdefault(resource_id, False)
                     self.unsettled = True
         finally:  # what fails midway is taken back, and not counted any more
+            self._addressed[resource_id] += told - self.told + passed
             self.told = told
             if passed:
                 self.worked(passed)
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
+
+    def _is_flooding(self, sessions: object) -> bool:
+        """Say whether an event for subscribers is one too many, and note it."""
+        if self._addressed[self.resource.id] <= FLOOD_MAX or self.is_first_release or not sessions:
+            return False
+        self.flooded[self.resource.id] = self.resource
+        self.unsettled = True
+        return True
+
+    def overflow_flooded(self) -> None:
+        """Have all cut who may have missed what was left out."""
+        for resource in self.flooded.values():
+            self.count_work(len(resource.sessions))
+            for session_id in resource.sessions:
+                session = self._sessions.get(session_id)
+                if session is not None and resource.id not in session.events.lost:
+                    self.overflowed.setdefault(session_id, {})[resource.id] = True
+        self.flooded.clear()
 
     def _may_hear(self, session: Session) -> bool:
         return self._sessions.policy.allows(session.identity, "read", self.resource.name)
@@ -394,7 +427,10 @@ class EntryContext(ReadContext):
         """Say what is to be kept in the place of this entry (see `Context.restate`)."""
         if not self.resource.by_entries or self.retained != self.index:
             raise UsageError(f"restate({name!r}) by an entry that has retained nothing")
-        self._restated[self.index] = pack((name, args))
+        data = pack((name, args))
+        # What cannot change is shared, not copied: a few bytes of log may restate a large value.
+        is_shared = all(type(arg) in _IMMUTABLE for arg in args)
+        self._restated[self.index] = [name, list(args)] if is_shared else unpack(data)
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
         """Say that an item is gone (see `Context.supersede`)."""
@@ -560,6 +596,8 @@ class EntryContext(ReadContext):
         if self.published != self.index:
             self._forget_entry()
         self.told -= self.silent_work.pop(resource_id, 0)
+        self._addressed.pop(resource_id, None)
+        self.flooded.pop(resource_id, None)
         head = b"\x93" + pack(resource_id)  # as `publish` encodes its events
         for session_id, count in Counter(self.publications.pop(resource_id, ())).items():
             session = self._sessions.get(session_id)

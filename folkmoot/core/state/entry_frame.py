@@ -156,7 +156,8 @@ class EntryFrame:
             self.end(context.replaced.pop(), "closed")
         while context.revoked:
             self.end(*context.revoked.pop(), early=True)
-        while context.overflowed:
+        while context.overflowed or context.flooded:
+            context.overflow_flooded()
             for session_id in sorted(context.overflowed):
                 self._settle(session_id)
         if context.bereft:

@@ -148,6 +148,9 @@ class Context(QueryContext, Protocol):
         read, its events may be replaced by one "resync" (and `cut_subscriptions` is called, once
         the entry is done); `keep=True`, for grants, is never dropped: a session that cannot even
         take those ends. The kinds "resync", "deleted" and "broken" are not a machine's.
+
+        After 50,000 events in one entry, those to several sessions are left out, unless they are
+        kept: all sessions that have the resource open get "resync" instead.
         """
         ...
 

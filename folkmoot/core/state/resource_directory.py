@@ -271,11 +271,11 @@ class Directory(PolicyCommands):
         until = context.time + min(within_ms, OFFERED_MAX_MS)
         names = _Names()
         for resource in _some(context, found):  # the rest ends with the old session
-            context.count_work(LOSS)
             names.append(resource.name)
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_aside(resource, "hand_over", old.id, session.id, until)
+        context.count_work(LOSS * len(names))  # only now: it is no reason to leave one out
         context.replaced.append(old)
         context.unsettled = True
         return names

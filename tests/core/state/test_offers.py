@@ -86,4 +86,4 @@ def test_the_heirs_waits_count_as_work_and_only_where_something_is_handed_over()
         old.do(0, "offer", hash_secret(SECRET), 5000, [semaphore])
         assert heir.do(0, "take_over", old.id, SECRET, 5000) == ["s"]
         work.append(log.mux._frame.context.told)
-    assert work[0] > 500 > work[1] >= 2 * LOSS
+    assert work[0] > 250 > work[1] >= 2 * LOSS

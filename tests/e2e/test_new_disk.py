@@ -1,0 +1,35 @@
+"""What a member that has lost its disk is told, before and after it has joined anew."""
+
+from __future__ import annotations
+
+import shutil
+
+import anyio
+import pytest
+
+from folkmoot.cli.processes import local_cluster
+from tests.e2e.test_monitoring import is_whole, until
+
+pytestmark = pytest.mark.e2e
+
+
+def test_it_is_told_to_join_and_not_warned_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces a warning that it would begin a cluster of its own, though it lists the others."""
+    with local_cluster(port=0) as cluster:
+        cluster.start()
+        anyio.run(cluster.wait_ready, 30)
+        until(lambda: is_whole(cluster))
+        server = cluster.server(3)
+        server.kill()
+        shutil.rmtree(cluster.directory / "node-3")
+        server.start()
+        until(lambda: not server.running)
+        assert "add --join" in server.log_path.read_text()
+        with monkeypatch.context() as patch:
+            patch.setenv("FOLKMOOT_JOIN_ADDRESSES", cluster.addresses[0])
+            server.start()
+        until(lambda: is_whole(cluster))
+        server.kill()
+        server.start()
+        until(lambda: is_whole(cluster))
+        assert "a cluster of its own" not in server.log_path.read_text()
