@@ -441,7 +441,6 @@ def _(it: PendingEvents) -> None:
     assert it.size_bytes == weight_of_events(it._events)
     assert all(it.acked < index <= it.last for index in indexes)
     assert it.acked <= it.last
-    assert not it.lost.keys() & set(it._sources)
 
 
 @holds(EntryContext)

@@ -39,7 +39,7 @@ PORTIONS: Bounds = {
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
     "core.replica.state_comparison": {"STATE_BYTES_MAX": BYTES},
     "core.sorted_keys": {"_BUCKET": (2, 4)},
-    "core.state.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 1, 4)},
+    "core.state.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
     "core.state.entry_frame": {"DUE_MAX": FEW},
     "core.state.journal": {"NAME_MAX": (2, 4), "HAPPENINGS_MAX": (8,), "ENDED_MAX": (10,)},
     "core.state.signature": {"_FITTING_MAX": (0, 1)},

@@ -102,8 +102,8 @@ class Ledger:
     """Entries that named their resource and retained something -> the resource's id."""
     deleted: list[int] = attrs.field(factory=list)
     """Resources that were deleted while they may have had items: all of them are dead."""
-    restated: dict[int, list[Any]] = attrs.field(factory=dict)
-    """Entries that are kept as another operation -> [name, arguments], which never change."""
+    restated: dict[int, bytes] = attrs.field(factory=dict)
+    """Entries that are kept as another operation -> packed (name, arguments)."""
 
     def extend(self, later: Ledger) -> None:
         """Go on with what came behind it."""

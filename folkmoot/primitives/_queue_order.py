@@ -21,7 +21,7 @@ class Item:
 
     id: int
     entry: int
-    """The index of the entry that it is owed to."""
+    """The index of the entry that its value is owed to."""
     value: bytes
     priority: int
     key: str
@@ -29,6 +29,8 @@ class Item:
     """Its place among equals: the id, or the index of the entry that let it begin anew."""
     tries: int = 0
     """How often it was delivered."""
+    returned: int = 0
+    """The index of the entry that gave it back last, if any."""
     is_delayed: bool = False
     is_free: bool = False
     """Whether it is neither delayed, nor delivered, nor dead."""

@@ -60,7 +60,8 @@ class Membership(Kept[V]):
     def messages(self, *, buffer: int = BUFFER_EVENTS) -> Watch[GroupMessage | Resync[None]]:
         """Return the messages to this member, from entering on: for `async with`.
 
-        Where some were missed, it yields Resync: this client did not read, or lost its session.
+        Where some were missed, it yields Resync: this client did not read, or lost its session, or
+        one transaction sent hundreds of thousands.
         """
         return Watch(self._resource, _Inbox(self._resource, self.name), buffer=buffer)
 

@@ -18,7 +18,7 @@ from folkmoot.core.state.signature import Between
 from folkmoot.primitives.counter_machine import CounterMachine
 
 BLOCK_MAX = 1 << 32
-Block = Annotated[int, Between(1, BLOCK_MAX)]
+Block = Annotated[int, Between(0, BLOCK_MAX)]
 
 
 class IdGeneratorMachine(CounterMachine):

@@ -17,9 +17,10 @@ ready.
                DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
                then asked for by value(token): many of them at once would end the session
 
-An item is owed to the entry that put it, or gave it back last: it is that entry's ordinal 0, and
-its delay the ordinal 1 (see `Context.retain`). What became of it since is in the remainder: who has
-it, that it was delivered again, whether it is dead.
+An item is owed to the entry that put it: it is that entry's ordinal 0, and its delay the ordinal 1
+(see `Context.retain`). The entry that gave it back last likewise owns its attempts and its place,
+and a new delay; not its value, or a few bytes of log would have a compaction write it again. What
+became of it since is in the remainder: who has it, that it was delivered again, whether it is dead.
 """
 
 from __future__ import annotations
@@ -192,7 +193,7 @@ class QueueMachine(Machine):
         if is_hopeless or self._is_spent(item):
             self._bury(context, item, reason)
         else:
-            self._own_anew(context, item, delay_ms)
+            self._give_back(context, item, delay_ms)
         self._serve(context)
 
     @command
@@ -225,7 +226,7 @@ class QueueMachine(Machine):
         again = self._items[item]
         again.order, again.tries = context.index, 0
         self._order.enter(again)
-        self._own_anew(context, again, 0)
+        self._give_back(context, again, 0)
         self._serve(context)
         return True
 
@@ -299,7 +300,7 @@ class QueueMachine(Machine):
     def on_deadline(self, context: Context, key: str) -> None:
         """An item's delay is over."""
         item = self._items[int(key)]
-        context.supersede(item.entry, 1)
+        context.supersede(item.returned or item.entry, 1)
         item.is_delayed = False
         self._delayed -= 1
         self._order.free(item)
@@ -397,14 +398,23 @@ class QueueMachine(Machine):
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """Take back an item, with its delay if that is not over."""
-        rest: list[Any] = [*args, *_DEFAULTS[len(args) :]]
-        value, priority, delay_ms, key, order, number, tries = rest
-        index = context.index
-        item = Item(number or index, index, value, priority, key, order or index)
+        """Take back an item, or its last return; with its delay, if that is not over."""
+        if name == _RETURNED:
+            number, order, tries, delay_ms = args
+            item = self._items[number]
+            if item.is_free:
+                self._order.take(item)
+            if number not in self._dead:
+                self._order.leave(item)
+            item.order, item.returned = order, context.index
+        else:
+            rest: list[Any] = [*args, *_DEFAULTS[len(args) :]]
+            value, priority, delay_ms, key, order, number, tries = rest
+            index = context.index
+            item = Item(number or index, index, value, priority, key, order or index)
+            self._items[item.id] = item
+            self._size_bytes += len(key) + len(value)
         item.tries = self._tried.get(item.id, tries)
-        self._items[item.id] = item
-        self._size_bytes += len(key) + len(value)
         if item.id in self._dead:
             return
         self._order.enter(item)
@@ -418,7 +428,7 @@ class QueueMachine(Machine):
     # -- steps -------------------------------------------------------------------------------------
 
     def _add(self, context: Context, item: Item, delay_ms: int) -> None:
-        """Let this entry own an item, and offer it at once or later."""
+        """Let this entry own an item or its return, and offer it at once or later."""
         if delay_ms:
             context.retain(2)
             item.is_delayed = True
@@ -428,13 +438,13 @@ class QueueMachine(Machine):
             context.retain()
             self._order.free(item)
 
-    def _own_anew(self, context: Context, item: Item, delay_ms: int) -> None:
-        """Let this entry own an item that was taken back, in the place of the one before."""
-        context.supersede(item.entry)
-        item.entry = context.index
+    def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
+        """Let this entry own that an item was taken back, in the place of the one before."""
+        if item.returned:
+            context.supersede(item.returned)
+        item.returned = context.index
         self._add(context, item, delay_ms)
-        args = item.value, item.priority, delay_ms, item.key, item.order, item.id, item.tries
-        context.restate("put", *args)
+        context.restate(_RETURNED, item.id, item.order, item.tries, delay_ms)
         self._tried.pop(item.id, None)
 
     def _deliver(self, context: Context, session: int, request: int, item: Item) -> Delivery:
@@ -501,7 +511,7 @@ class QueueMachine(Machine):
         if item.is_delayed:
             self._delayed -= 1
             context.clear_deadline(str(item.id))
-            context.supersede(item.entry, 1)
+            context.supersede(item.returned or item.entry, 1)
         elif item.is_free:
             self._order.take(item)
         if item.id in self._dead:
@@ -520,6 +530,8 @@ class QueueMachine(Machine):
         self._dead.pop(item.id, None)
         self._tried.pop(item.id, None)
         context.supersede(item.entry)
+        if item.returned:
+            context.supersede(item.returned)
 
     def _bury(self, context: Context, item: Item, reason: str) -> None:
         """Let an item that was taken back be dead."""
@@ -529,8 +541,12 @@ class QueueMachine(Machine):
             self._forget(context, self._items[next(iter(self._dead))])
 
 
-_fields = attrgetter("id", "entry", "value", "priority", "key", "order", "tries", "is_delayed")
+_fields = attrgetter(
+    "id", "entry", "returned", "value", "priority", "key", "order", "tries", "is_delayed"
+)
+_RETURNED = "returned"
+"""What `nack` and `retry` are kept as: the id, the order, the attempts so far, and the delay."""
 _DEFAULTS = (b"", 0, 0, "", 0, 0, 0)
-"""What `put` takes, and what an item that was given back has behind it: its order, its id, and how
-often it was delivered.
+"""What `put` takes, and what backups from before 0.2.0 have behind it for an item that was given
+back: its order, its id, and how often it was delivered.
 """

@@ -21,7 +21,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
 from folkmoot.core.state.snapshot_freeze import Freeze, record_of
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import unpack
 
 BLOCK = 5
 """Entries in one `Items`: so few that tests have several."""
@@ -134,7 +134,7 @@ class SnapshotTwin:
             entry.resource = ledger.named[index] if by_name else entry.reference
             entry.count = count
             if index in ledger.restated:
-                entry.name, entry.args = unpack(pack(ledger.restated[index]))
+                entry.name, entry.args = unpack(ledger.restated[index])
             self.live[index] = set(range(count))
 
     def _take_superseded(self, frozen: Frozen) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import tracemalloc
-
 import pytest
 
 from folkmoot.core.config import LimitsConfig
@@ -12,6 +10,7 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives._subscriptions import MISSED
 from folkmoot.transport.codec import unpack
 from tests.core.scratch import Client, Log
+from tests.core.state.test_together import together
 
 
 def new_log() -> Log:
@@ -41,9 +40,32 @@ def test_watchers_look_anew_where_one_entry_has_too_much_to_tell(
         watcher.do(election, "subscribe", "key", "candidates")
     many.close() if by_closing else many.do(election, "resign")
     assert len(log.mux._frame.context.publications[election]) < 130, "not 300 for the watchers"
-    assert [kinds(log, watcher) for watcher in watchers] == [["resync"]] * 3
+    successor.keep_alive()  # any later batch tells who was cut
+    assert [kinds(log, watcher)[-1] for watcher in watchers] == ["resync"] * 3
     if by_closing:
         assert "grant" in kinds(log, successor), "what is kept is not left out"
+    assert log.replay().digest() == log.mux.digest()
+
+
+def test_the_bound_is_for_a_whole_transaction_and_other_events_stay(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", 10)
+    log = new_log()
+    many, watcher = log.client(), log.client()
+    counter, elections = many.open("c", "counter"), [many.open(one, "election") for one in "abd"]
+    for election in elections:
+        for request in range(1, 5):
+            many.do(election, "campaign", request, b"", 0, None)
+        watcher.do(election, "subscribe", "key", "candidates")
+    watcher.do(counter, "subscribe", "prefix", "")
+    many.do(counter, "add", 1)
+    together(many, *[[election, "resign", []] for election in elections])
+    many.keep_alive()  # any later batch tells who was cut
+    assert kinds(log, watcher)[0] == "changed"
+    assert kinds(log, watcher).count("left") < 12
+    assert "resync" in kinds(log, watcher)
+    log.restart()
     assert log.replay().digest() == log.mux.digest()
 
 
@@ -60,21 +82,16 @@ def test_a_prefix_that_too_many_watch_is_deleted_with_one_event(
     assert kinds(log, client) == ["removed", "removed", MISSED]
 
 
-def test_an_item_that_fails_again_and_again_is_in_memory_once() -> None:
-    """Reproduces servers that ran out of memory: each delayed retry kept a copy of the value."""
+def test_an_item_that_fails_is_not_kept_a_second_time() -> None:
+    """Reproduces servers that ran out of memory, and of disk: each retry restated the value."""
     log = new_log()
     client = log.client()
     queue = client.open("q", "queue", attempts=0)
     item = client.do(queue, "put", bytes(100_000))
-    tracemalloc.start()
-    try:
-        for request in range(1, 51):
-            token = client.do(queue, "take", request, False)[0]
-            client.do(queue, "nack", token, 1)
-            log.time += 2
-        taken, _ = tracemalloc.get_traced_memory()
-    finally:
-        tracemalloc.stop()
-    assert taken < 1_000_000
+    for request in range(1, 51):
+        token = client.do(queue, "take", request, False)[0]
+        client.do(queue, "nack", token, 1)
+        log.time += 2
+    assert sum(map(len, log.mux._changes.ledger.restated.values())) < 2000
     log.restart()
     assert client.do(queue, "take", 99, False)[1:] == [item, 51, bytes(100_000)]

@@ -33,6 +33,8 @@ def test_what_operations_do_is_known() -> None:
     assert operating == {
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
         *(
+            "id_generator.compare_and_set",
+            "id_generator.set",
             "read_write_lock.evict",
             "semaphore.evict",
             "semaphore.resize",

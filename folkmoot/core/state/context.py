@@ -40,7 +40,7 @@ from folkmoot.core.state.machine_faults import (
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.transport.codec import pack
 
 T = TypeVar("T")
 TOLD_MAX = 50_000
@@ -54,9 +54,10 @@ did not read, which takes some 10 ms; then the next ones go on.
 """
 FIRST_ASIDE_MAX = 50_000
 """The same in entries of 0.1.0."""
-FLOOD_MAX = 50_000
-"""Events of one resource in one entry. Beyond it no more go to its subscribers: they are told to
-look anew. So no machine stalls the servers with thousands of changes for thousands of watchers.
+FLOOD_MAX = 200_000
+"""Events in one batch; only a single command or transaction can go that far. Beyond it those that
+may be dropped are left out, and sessions are told to look anew. So no machine stalls the servers
+with thousands of changes for thousands of watchers.
 """
 LOSS = 10
 """As how many events it counts that a machine hears of a session's end, or of one that does not
@@ -66,7 +67,6 @@ WORDS_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
 ITEMS_MAX = 1 << 16
 """Items that one entry may own."""
-_IMMUTABLE = frozenset({bytes, str, int, float, bool, type(None)})
 _NONE_MAY = 1 << 64
 """As `EntryContext.retained`: an index that no entry has."""
 
@@ -132,6 +132,7 @@ class EntryContext(ReadContext):
         "_retained_items",
         "_speaks_itself",
         "_superseded_items",
+        "addressed",
         "audited",
         "bereft",
         "dirty",
@@ -210,8 +211,10 @@ class EntryContext(ReadContext):
         """By resource: what it did at the index `published` that was no event."""
         self.publications: dict[int, list[int]] = {}
         """By resource: which sessions it has told something at the index `published`."""
+        self.addressed = 0
+        """To how many sessions this batch has sent events, be they there or not."""
         self._addressed: Counter[int] = Counter()
-        """By resource: how many it has addressed at that index, be they there or not."""
+        """The same by resource, at the index `published`."""
         self.flooded: dict[int, Resource] = {}
         """Resources of which events were left out in this entry (FLOOD_MAX)."""
         self.published = 0
@@ -328,7 +331,7 @@ class EntryContext(ReadContext):
         index = self.effect = self.index
         if self.published != index:
             self._forget_entry()
-        if type(sessions) is not int and not keep and self._is_flooding(sessions):
+        if not keep and sessions and self._is_flooding():
             return
         targets = (sessions,) if type(sessions) is int else sessions
         if isinstance(targets, (set, frozenset)):
@@ -370,29 +373,33 @@ class EntryContext(ReadContext):
                     self.overflowed.setdefault(session_id, {}).setdefault(resource_id, False)
                     self.unsettled = True
         finally:  # what fails midway is taken back, and not counted any more
-            self._addressed[resource_id] += told - self.told + passed
+            count = told - self.told + passed
+            self.addressed += count
+            self._addressed[resource_id] += count
             self.told = told
             if passed:
                 self.worked(passed)
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
 
-    def _is_flooding(self, sessions: object) -> bool:
-        """Say whether an event for subscribers is one too many, and note it."""
-        if self._addressed[self.resource.id] <= FLOOD_MAX or self.is_first_release or not sessions:
-            return False
-        self.flooded[self.resource.id] = self.resource
-        self.unsettled = True
+    def _is_flooding(self) -> bool:
+        """Say whether an event that may be dropped is left out, and note it."""
+        resource = self.resource
+        if resource.id not in self.flooded:
+            if self.addressed <= FLOOD_MAX or self.is_first_release:
+                return False
+            self.flooded[resource.id] = resource
+            self.unsettled = True
         return True
 
-    def overflow_flooded(self) -> None:
-        """Have all cut who may have missed what was left out."""
+    def settle_flooded(self) -> None:
+        """Have all told later who may have missed what was left out. Their other events stay."""
         for resource in self.flooded.values():
             self.count_work(len(resource.sessions))
-            for session_id in resource.sessions:
-                session = self._sessions.get(session_id)
-                if session is not None and resource.id not in session.events.lost:
-                    self.overflowed.setdefault(session_id, {})[resource.id] = True
+            for session in filter(None, map(self._sessions.get, sorted(resource.sessions))):
+                self._changes.touch_session(session)
+                session.events.lost[resource.id] = None
+                self._sessions.cut[session.id] = session
         self.flooded.clear()
 
     def _may_hear(self, session: Session) -> bool:
@@ -427,10 +434,7 @@ class EntryContext(ReadContext):
         """Say what is to be kept in the place of this entry (see `Context.restate`)."""
         if not self.resource.by_entries or self.retained != self.index:
             raise UsageError(f"restate({name!r}) by an entry that has retained nothing")
-        data = pack((name, args))
-        # What cannot change is shared, not copied: a few bytes of log may restate a large value.
-        is_shared = all(type(arg) in _IMMUTABLE for arg in args)
-        self._restated[self.index] = [name, list(args)] if is_shared else unpack(data)
+        self._restated[self.index] = pack((name, args))
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
         """Say that an item is gone (see `Context.supersede`)."""
@@ -596,7 +600,7 @@ class EntryContext(ReadContext):
         if self.published != self.index:
             self._forget_entry()
         self.told -= self.silent_work.pop(resource_id, 0)
-        self._addressed.pop(resource_id, None)
+        self.addressed -= self._addressed.pop(resource_id, 0)
         self.flooded.pop(resource_id, None)
         head = b"\x93" + pack(resource_id)  # as `publish` encodes its events
         for session_id, count in Counter(self.publications.pop(resource_id, ())).items():

@@ -67,7 +67,7 @@ class EntryFrame:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
         context.first_index = first_index
-        context.told, context.is_full = 0, False
+        context.told, context.addressed, context.is_full = 0, 0, False
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
@@ -156,10 +156,11 @@ class EntryFrame:
             self.end(context.replaced.pop(), "closed")
         while context.revoked:
             self.end(*context.revoked.pop(), early=True)
-        while context.overflowed or context.flooded:
-            context.overflow_flooded()
+        while context.overflowed:
             for session_id in sorted(context.overflowed):
                 self._settle(session_id)
+        if context.flooded:
+            context.settle_flooded()
         if context.bereft:
             self._directory.collect(context.bereft, context)
             context.bereft.clear()

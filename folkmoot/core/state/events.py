@@ -35,7 +35,7 @@ class PendingEvents:
     collector would visit each object.
 
     - `_indexes` never fall; beside each are the event, and the resource that published it or KEPT.
-    - No pending event is from a resource in `lost`.
+    - No event of a resource is added while that is in `lost`.
     - `acked` <= `last`; every pending event has `acked` < index <= `last`.
     - `count` is that of the pending events, `droppable` that of those which are not KEPT, and
       `size_bytes` what they take in memory: an empty message takes 100 bytes, too.

@@ -149,8 +149,8 @@ class Context(QueryContext, Protocol):
         the entry is done); `keep=True`, for grants, is never dropped: a session that cannot even
         take those ends. The kinds "resync", "deleted" and "broken" are not a machine's.
 
-        After 50,000 events in one entry, those to several sessions are left out, unless they are
-        kept: all sessions that have the resource open get "resync" instead.
+        After 200,000 events in one batch the rest is left out, unless it is kept: all sessions that
+        have the resource open get "resync" instead.
         """
         ...
 
@@ -182,6 +182,9 @@ class Context(QueryContext, Protocol):
 
         For what depends on more than the entry: one that adds 1 to what was there is kept as one
         that sets the sum. `restore_item` and `trim` get this name and these arguments.
+
+        They must not be much larger than the command's own: the memory and the disk that a
+        compaction needs are reckoned from the size of the log.
         """
         ...
 

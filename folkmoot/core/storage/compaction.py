@@ -332,7 +332,7 @@ class Compaction:
         if ledger.restated:
             for at, index in enumerate(chunk):
                 if index in ledger.restated:
-                    name, args = ledger.restated[index]
+                    name, args = unpack(ledger.restated[index])
                     resource = resources[at] or ledger.named[index]
                     operations[at] = pack([resource, name, args])
         block = ItemsBlock(array("Q", chunk), [], array("Q"), array("Q"), operations, {})
