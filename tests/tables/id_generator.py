@@ -1,10 +1,16 @@
 """The id generator's part in the tests that go through all primitives."""
 
+from random import Random
 from typing import Any
 
 import attrs
 
-from tests.tables import counter
+from tests.tables import Operation, counter
+
+
+def operations(random: Random, number: int) -> list[Operation]:
+    others = [one for one in counter.operations(random, number) if one[0] != "add"]
+    return [("add", [random.randrange(3)]), *others]
 
 
 async def use(cluster: Any, other: Any) -> None:
@@ -15,4 +21,4 @@ async def use(cluster: Any, other: Any) -> None:
     assert (await its.describe()).value == 16
 
 
-TABLE = attrs.evolve(counter.TABLE, use=use, wait=None, configs=[{}])
+TABLE = attrs.evolve(counter.TABLE, operations=operations, use=use, wait=None, configs=[{}])
