@@ -47,6 +47,7 @@ class FakeResource:
         self.name = name
         self.type_name = harness.kind.type_name
         self.client = SimpleNamespace(
+            directory=SimpleNamespace(query=self._owes_resync),
             numbers=itertools.count(1),
             config=ClientConfig(),
             limits=LimitsConfig(),
@@ -103,6 +104,9 @@ class FakeResource:
         self.meanwhile()
         await checkpoint()
         return answer
+
+    async def _owes_resync(self, *_: Any, **options: Any) -> tuple[bool, int]:
+        return False, self.harness.index
 
     def send(self, operation: Any, *args: Any, fence: Any = None) -> FakeCall | None:
         if name_of(operation, "command") == "wait_for":

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from random import Random
 from typing import Any
@@ -717,5 +717,29 @@ def test_a_watch_too_many_leaves_no_listener(monkeypatch: pytest.MonkeyPatch) ->
             with pytest.raises(folkmoot.LimitExceeded):
                 await flags.watch().__aenter__()
         assert not flags._resource.listeners
+
+    run(program)
+
+
+def test_a_listing_waits_for_a_resync_that_the_servers_owe(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces a listing with half of a transaction, whose events were left out."""
+    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", -1)
+    monkeypatch.setattr("folkmoot.core.state.context.ASIDE_MAX", 1)  # one session a batch
+    monkeypatch.setattr("folkmoot.primitives.map_machine.PAGE_KEYS_MAX", 1)
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with AsyncExitStack() as stack:
+            for _ in range(8):
+                reader = await stack.enter_async_context(folkmoot.open())
+                pair = reader.map("pair")
+                stack.callback(lambda kept: None, pair)  # so it stays open
+                await pair.set_many({"a": 0, "z": 0})
+            for step in range(1, 20):
+                listing = asyncio.create_task(pair.items())
+                await anyio.sleep(step * 0.001)
+                await a.map("pair").set_many({"a": step, "z": step})
+                found = dict(await listing)
+                assert found["a"] == found["z"]
+                await anyio.sleep(1)
 
     run(program)

@@ -55,9 +55,9 @@ did not read, which takes some 10 ms; then the next ones go on.
 FIRST_ASIDE_MAX = 50_000
 """The same in entries of 0.1.0."""
 FLOOD_MAX = 200_000
-"""Events in one batch; only a single command or transaction can go that far. Beyond it those that
-may be dropped are left out, and sessions are told to look anew. So no machine stalls the servers
-with thousands of changes for thousands of watchers.
+"""Events in one batch. It stops before, but one command, transaction or end of a session may go
+that far. Beyond it those that may be dropped are left out, and sessions are told to look anew. So
+no machine stalls the servers with thousands of changes for thousands of watchers.
 """
 LOSS = 10
 """As how many events it counts that a machine hears of a session's end, or of one that does not
@@ -122,7 +122,6 @@ class EntryContext(ReadContext):
     """
 
     __slots__ = (
-        "_addressed",
         "_broken",
         "_bytes_max",
         "_changes",
@@ -130,9 +129,9 @@ class EntryContext(ReadContext):
         "_deadlines",
         "_restated",
         "_retained_items",
+        "_sent_by",
         "_speaks_itself",
         "_superseded_items",
-        "addressed",
         "audited",
         "bereft",
         "dirty",
@@ -154,6 +153,7 @@ class EntryContext(ReadContext):
         "resource",
         "retained",
         "revoked",
+        "sent",
         "settled",
         "silent_work",
         "told",
@@ -211,9 +211,9 @@ class EntryContext(ReadContext):
         """By resource: what it did at the index `published` that was no event."""
         self.publications: dict[int, list[int]] = {}
         """By resource: which sessions it has told something at the index `published`."""
-        self.addressed = 0
-        """To how many sessions this batch has sent events, be they there or not."""
-        self._addressed: Counter[int] = Counter()
+        self.sent = 0
+        """Events of this batch, one for each addressee: also one that is gone, or has no right."""
+        self._sent_by: Counter[int] = Counter()
         """The same by resource, at the index `published`."""
         self.flooded: dict[int, Resource] = {}
         """Resources of which events were left out in this entry (FLOOD_MAX)."""
@@ -307,7 +307,7 @@ class EntryContext(ReadContext):
         self.published = self.index
         self.publications.clear()
         self.silent_work.clear()
-        self._addressed.clear()
+        self._sent_by.clear()
 
     def begin_period(self) -> None:
         """Book retained and superseded items to the ledger of the period that has begun."""
@@ -374,8 +374,8 @@ class EntryContext(ReadContext):
                     self.unsettled = True
         finally:  # what fails midway is taken back, and not counted any more
             count = told - self.told + passed
-            self.addressed += count
-            self._addressed[resource_id] += count
+            self.sent += count
+            self._sent_by[resource_id] += count
             self.told = told
             if passed:
                 self.worked(passed)
@@ -386,7 +386,7 @@ class EntryContext(ReadContext):
         """Say whether an event that may be dropped is left out, and note it."""
         resource = self.resource
         if resource.id not in self.flooded:
-            if self.addressed <= FLOOD_MAX or self.is_first_release:
+            if self.sent <= FLOOD_MAX or self.is_first_release:
                 return False
             self.flooded[resource.id] = resource
             self.unsettled = True
@@ -600,7 +600,7 @@ class EntryContext(ReadContext):
         if self.published != self.index:
             self._forget_entry()
         self.told -= self.silent_work.pop(resource_id, 0)
-        self.addressed -= self._addressed.pop(resource_id, 0)
+        self.sent -= self._sent_by.pop(resource_id, 0)
         self.flooded.pop(resource_id, None)
         head = b"\x93" + pack(resource_id)  # as `publish` encodes its events
         for session_id, count in Counter(self.publications.pop(resource_id, ())).items():

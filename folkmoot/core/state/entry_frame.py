@@ -67,7 +67,7 @@ class EntryFrame:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
         context.first_index = first_index
-        context.told, context.addressed, context.is_full = 0, 0, False
+        context.told, context.sent, context.is_full = 0, 0, False
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed

@@ -35,7 +35,6 @@ class PendingEvents:
     collector would visit each object.
 
     - `_indexes` never fall; beside each are the event, and the resource that published it or KEPT.
-    - No event of a resource is added while that is in `lost`.
     - `acked` <= `last`; every pending event has `acked` < index <= `last`.
     - `count` is that of the pending events, `droppable` that of those which are not KEPT, and
       `size_bytes` what they take in memory: an empty message takes 100 bytes, too.
@@ -58,7 +57,7 @@ class PendingEvents:
         self.last = 0
         """Index of the newest batch: what the next one names as its previous."""
         self.lost: dict[int, None] = {}
-        """Resources whose events were dropped: nothing of them comes until the client was told."""
+        """Resources whose events were dropped: only what is kept comes until the client is told."""
         self.count = 0
         self.droppable = 0
         self.size_bytes = 0

@@ -411,6 +411,13 @@ class Directory(PolicyCommands):
 
     @query
     @for_anybody
+    def owes_resync(self, context: ReadContext, name: str) -> bool:
+        """Say whether the session has missed events of a resource, and was not told so yet."""
+        session, resource = self._sessions.get(context.session), self._by_name.get(name)
+        return session is not None and resource is not None and resource.id in session.events.lost
+
+    @query
+    @for_anybody
     def blocked_tasks(self, context: ReadContext) -> _BlockedRows:
         """Return the tasks that hold something while they wait: [session, client's name, names of
         what it waits for, names of what it holds] each: the first of them.
