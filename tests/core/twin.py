@@ -55,6 +55,7 @@ class Twin:
     """All state, and the context that its machines see."""
 
     version = 1
+    epoch = 0
 
     def __init__(self, limits: LimitsConfig) -> None:
         self.limits = limits

@@ -729,13 +729,12 @@ def test_a_listing_waits_for_a_resync_that_the_servers_owe(monkeypatch: pytest.M
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         async with AsyncExitStack() as stack:
-            for _ in range(8):
-                reader = await stack.enter_async_context(folkmoot.open())
-                pair = reader.map("pair")
-                stack.callback(lambda kept: None, pair)  # so it stays open
+            readers = [await stack.enter_async_context(folkmoot.open()) for _ in range(8)]
+            pairs = [reader.map("pair") for reader in readers]
+            for pair in pairs:  # all have it open, and the last is told last
                 await pair.set_many({"a": 0, "z": 0})
             for step in range(1, 20):
-                listing = asyncio.create_task(pair.items())
+                listing = asyncio.create_task(pairs[-1].items())
                 await anyio.sleep(step * 0.001)
                 await a.map("pair").set_many({"a": step, "z": step})
                 found = dict(await listing)
