@@ -33,11 +33,13 @@ import itertools
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
 from weakref import WeakKeyDictionary
 
 import attrs
+from anyio import sleep
 from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import (
@@ -51,6 +53,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
+from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.core.wakeup import Waiter
@@ -74,6 +77,7 @@ BUFFER_BYTES = 16 << 20
 """What a watch holds for a reader that is behind; beyond either it is cut."""
 _READING_EVENTS = 65_536
 """Instead of the former while the state is being read: a large map takes a while."""
+_ASK_AGAIN_S = 0.05
 _CUTS_MAX = 8
 """Cuts in one reading of the state; then the reader is told that he cannot keep up."""
 
@@ -292,6 +296,8 @@ class Watch(Generic[C]):
         self._is_open = False
         self._waiter: Waiter[None] | None = None
         self._is_reading = False
+        self._pages = 0
+        """How often the source has taken events to fold them into what it reads."""
 
     async def __aenter__(self) -> Self:
         if self._number:
@@ -426,7 +432,10 @@ class Watch(Generic[C]):
             for _ in range(_CUTS_MAX):
                 with suppress(_Cut):
                     await self._begin()
+                    self._pages = 0
                     present = await self.source.present(self.revision, self)
+                    if self._pages > 1:
+                        await self._confirm_pages()
                     self.take_until(self.revision)
                     return present
                 if self._end is not None:
@@ -439,10 +448,22 @@ class Watch(Generic[C]):
         self.cut()
         raise Overloaded(f"{self!r}: changes come faster than the state can be read")
 
+    async def _confirm_pages(self) -> None:
+        """Pages make one state only with every event between them. Servers that leave some out say
+        "resync", but perhaps some batches later: wait for that, which cuts the watch.
+        """
+        resource = self._resource
+        ask = partial(resource.client.directory.query, Directory.owes_resync, resource.name)
+        while (await ask(consistency=Consistency.SEQUENTIAL, at_least=self.revision))[0]:  # noqa: ASYNC110
+            await sleep(_ASK_AGAIN_S)
+        if self._end is not None:
+            raise self._end  # the resync would not come any more
+
     def take_until(self, index: int) -> list[WatchEvent]:
         """Take what happened up to `index` out of the buffer (see Backlog)."""
         if self._is_cut:
             raise _Cut
+        self._pages += 1
         taken = []
         while self._buffer and self._buffer[0].index <= index:
             event = self._buffer.popleft()

@@ -1,6 +1,6 @@
 """Listings of a map: a range of keys, read page by page, as it was at one revision.
 
-The client's half, for `map.py` and for watches (`map_watch.py`). No randomness, and no
+The client's half, for `map.py` and for watches (`map_watch.py`). No clock, no randomness, and no
 I/O but what the resource does.
 
 READING PAGES AT ONE REVISION. A map is read page by page, in the order of its keys, while others go
@@ -13,9 +13,6 @@ on changing it. After each page, what has been read is exactly what the map held
       read at r or later.
 
 So after the last page it is the whole range, at the index of that page.
-
-That needs every event. Where the servers leave some out they say "resync", but perhaps only some
-batches later: so at the end the listing asks whether they owe it one.
 """
 
 from __future__ import annotations
@@ -24,9 +21,6 @@ from collections.abc import Mapping
 from itertools import repeat
 from typing import TYPE_CHECKING
 
-import anyio
-
-from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Consistency
 from folkmoot.primitives._subscriptions import EVERYTHING
 from folkmoot.primitives._watch import WatchBacklog, WatchEvent
@@ -36,7 +30,6 @@ from folkmoot.primitives.map_types import Range
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
-ASK_AGAIN_S = 0.05
 EVENTS: Mapping[str, bool] = {
     **dict.fromkeys(("set", "removed", "expired", "left"), True),
     "cleared": False,
@@ -85,7 +78,7 @@ async def read_range(
     """Read a range at one index >= `since`, as the module's docstring explains."""
     found: dict[str, bytes] = {}
     boundary = where.start
-    more, pages = True, 0
+    more = True
     while more and (limit is None or len(found) < limit):
         # Behind `since`, which this session has seen, any server will do, and none needs a round.
         (keys, values, more), since = await resource.query(
@@ -95,24 +88,10 @@ async def read_range(
             at_least=since,
         )
         _fold(found, where, boundary, backlog.take_until(since))
-        pages += 1
         found.update(zip(keys, values or repeat(b""), strict=False))
         if more:
             boundary = keys[-1] + "\0"
-    if pages > 1:
-        await _wait_for_owed_resync(resource, since)
-        backlog.take_until(since)  # raises if one has come
     return dict(sorted(found.items())[:limit]), since
-
-
-async def _wait_for_owed_resync(resource: ResourceHandle, since: int) -> None:
-    while True:
-        is_owed, since = await resource.client.directory.query(
-            Directory.owes_resync, resource.name, consistency=Consistency.SEQUENTIAL, at_least=since
-        )
-        if not is_owed:
-            return
-        await anyio.sleep(ASK_AGAIN_S)
 
 
 def _fold(found: dict[str, bytes], where: Range, boundary: str, events: list[WatchEvent]) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, suppress
+from contextlib import nullcontext, suppress
 from functools import partial
+from itertools import count
 from random import Random
 from typing import Any
 
@@ -14,6 +15,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core import choice
+from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
 
@@ -721,24 +723,39 @@ def test_a_watch_too_many_leaves_no_listener(monkeypatch: pytest.MonkeyPatch) ->
     run(program)
 
 
-def test_a_listing_waits_for_a_resync_that_the_servers_owe(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reproduces a listing with half of a transaction, whose events were left out."""
-    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", -1)
-    monkeypatch.setattr("folkmoot.core.state.context.ASIDE_MAX", 1)  # one session a batch
-    monkeypatch.setattr("folkmoot.primitives.map_machine.PAGE_KEYS_MAX", 1)
+@pytest.mark.parametrize("how", ["items", "children", "deleted"])
+def test_a_listing_waits_for_a_resync_that_the_servers_owe(
+    monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    """Reproduces listings with half of a transaction, whose events were left out."""
+    for machine in ("map_machine", "tree_machine"):
+        monkeypatch.setattr(f"folkmoot.primitives.{machine}.PAGE_KEYS_MAX", 1)
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
-        async with AsyncExitStack() as stack:
-            readers = [await stack.enter_async_context(folkmoot.open()) for _ in range(8)]
-            pairs = [reader.map("pair") for reader in readers]
-            for pair in pairs:  # all have it open, and the last is told last
-                await pair.set_many({"a": 0, "z": 0})
-            for step in range(1, 20):
-                listing = asyncio.create_task(pairs[-1].items())
-                await anyio.sleep(step * 0.001)
-                await a.map("pair").set_many({"a": step, "z": step})
-                found = dict(await listing)
-                assert found["a"] == found["z"]
-                await anyio.sleep(1)
+        read, written = a.tree("t"), b.tree("t")
+        for path in ("/l", "/m", "/n"):
+            await written.create(path, 0)
+        query, pages, has_written = type(read._resource).query, count(), anyio.Event()
+
+        async def write_between_pages(handle: Any, *args: Any, **options: Any) -> Any:
+            if handle is read._resource and options.get("at_least") and next(pages) == 1:
+                async with b.transaction() as transaction:
+                    transaction.do(written.create, "/a", 0)
+                    transaction.do(written.create, "/z", 0)
+                has_written.set()
+            return await query(handle, *args, **options)
+
+        monkeypatch.setattr(type(read._resource), "query", write_between_pages)
+        with monkeypatch.context() as patch:  # events are left out, and nobody is told so yet
+            patch.setattr("folkmoot.core.state.context.FLOOD_MAX", -1)
+            patch.setattr(EntryFrame, "_tell_session", lambda *_: None)
+            reading = read.children() if how == "children" else read.items()
+            listing: asyncio.Task[Any] = asyncio.create_task(reading)
+            await has_written.wait()
+            await anyio.sleep(0.2)
+            if how == "deleted":
+                await b.delete("t")
+        with pytest.raises(folkmoot.ResourceDeleted) if how == "deleted" else nullcontext():
+            assert len(await listing) == 5
 
     run(program)
