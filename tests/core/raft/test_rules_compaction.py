@@ -129,8 +129,21 @@ def test_who_is_not_heard_from_needs_nothing_yet() -> None:
     assert server.raft.followers_below_log() == [2]
 
 
+def test_a_follower_is_awaited_only_while_no_majority_takes_entries_without_it() -> None:
+    server = Single(log=batches((2, 1), after=9), term=2, start=(9, 2))
+    server.lead()
+    server.refuse(2, 10, 4)
+    server.acknowledge(3)
+    assert server.raft.followers_awaited() == []
+    for _ in range(6):
+        server.refuse(2, 9, 4)
+        server.wait(0.1)
+    assert server.raft.followers_awaited() == [2], "the third is not heard from"
+
+
 def test_nobody_but_a_leader_knows_who_needs_the_snapshot() -> None:
     server = follower()
+    assert server.raft.followers_awaited() == []
     assert server.raft.followers_below_log() == []
     assert server.raft.reachable_match(server.now) is None
 
