@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives._subscriptions import MISSED
 from folkmoot.transport.codec import unpack
@@ -95,3 +95,72 @@ def test_an_item_that_fails_is_not_kept_a_second_time() -> None:
     assert sum(map(len, log.mux._changes.ledger.restated.values())) < 2000
     log.restart()
     assert client.do(queue, "take", 99, False)[1:] == [item, 51, bytes(100_000)]
+
+
+class Noisy(Machine):
+    type_name = "noisy"
+
+    @command
+    def shout(self, context: Context, times: int, fails: bool = False) -> None:
+        for _ in range(times):
+            context.publish(context.session, "noise")
+        if fails:
+            raise KeyError
+
+    def snapshot(self) -> None: ...
+    def restore(self, data: object) -> None: ...
+
+
+@pytest.fixture
+def noisy(monkeypatch: pytest.MonkeyPatch) -> tuple[Log, Client, int]:
+    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", 3)
+    log = Log(LimitsConfig(), Registry.of([Noisy]))
+    client = log.client()
+    return log, client, client.open("a", "noisy")
+
+
+def test_each_batch_has_the_whole_bound(noisy: tuple[Log, Client, int]) -> None:
+    log, client, one = noisy
+    for _ in range(3):
+        client.do(one, "shout", 3)
+    assert kinds(log, client) == ["noise"] * 9
+
+
+def test_entries_of_the_first_release_have_none(noisy: tuple[Log, Client, int]) -> None:
+    log, client, one = noisy
+    log.mux.unix_offset = None
+    client.do(one, "shout", 9)
+    assert kinds(log, client) == ["noise"] * 9
+
+
+def test_a_flood_of_a_machine_that_fails_leaves_no_trace(noisy: tuple[Log, Client, int]) -> None:
+    """A server that knows of the fault does not call the machine, and must come to the same."""
+    log, client, one = noisy
+    other = client.open("b", "noisy")
+    client.send([one, "shout", [9, True]], [other, "shout", [2]])
+    client.keep_alive()
+    assert kinds(log, client) == ["broken", "noise", "noise"]
+
+
+def test_a_dead_item_that_was_put_at_the_end_is_restored_there() -> None:
+    log = new_log()
+    client = log.client()
+    queue = client.open("q", "queue", attempts=1)
+    first, second = (client.do(queue, "put", b"", 0, 0, "key") for _ in range(2))
+    client.do(queue, "nack", client.do(queue, "take", 1, False)[0])
+    assert client.do(queue, "retry", first)
+    log.restart()
+    assert client.do(queue, "take", 2, False)[1] == second
+
+
+def test_filters_are_restored_whatever_the_limit_is_by_then(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = new_log()
+    for client in (log.client(), log.client()):
+        for kind in ("election", "map"):
+            client.do(client.open(kind, kind), "subscribe", "prefix", "")
+    monkeypatch.setattr("folkmoot.primitives._subscriptions.ALL_FILTERS_MAX", 1)
+    before = log.mux.digest()
+    log.restart()
+    assert log.mux.digest() == before
