@@ -30,7 +30,7 @@ from folkmoot.testing.machine_log import MachineLog
 from folkmoot.transport.codec import pack, unpack
 
 Operation = tuple[str, list[Any]]
-"""The name of a command, and its arguments."""
+"""The name of a command or a query, and its arguments."""
 
 
 @attrs.frozen
@@ -202,7 +202,7 @@ class MachineHarness:
         self, sessions: int | Iterable[int], kind: str, payload: Any = None, *, keep: bool = False
     ) -> None:
         """Enter an event for each that lives."""
-        if type(kind) is not str or kind in OF_SERVERS:
+        if not isinstance(kind, str) or kind in OF_SERVERS:  # type: ignore[redundant-expr]
             raise wrong_kind(kind)
         for session in [sessions] if isinstance(sessions, int) else sessions:
             if session not in self.ended:
@@ -319,22 +319,33 @@ class MachineTwins:
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:
         """Apply a command to both; a CommandError comes back as its class."""
+        return self._same(f"{operation}{args}", lambda one: one.command(session, operation, *args))
+
+    def query(self, session: int, operation: Any, *args: Any) -> Any:
+        """Ask both; a CommandError comes back as its class."""
+        return self._same(f"{operation}{args}", lambda one: one.query(session, operation, *args))
+
+    def ask_as_servers_do(self, session: int, number: int) -> None:
+        """Compare what both say of a session, and of a number that may be a token or a request."""
+        self._same("owned_by", lambda one: one.machine.owned_by(session))
+        self._same("watches_of", lambda one: one.machine.watches_of(session))
+        self._same("keeps_open", lambda one: one.machine.keeps_open(one, session))
+        self._same("has_claim", lambda one: one.machine.has_claim(session, number))
+        self._same("holds_grant", lambda one: one.machine.holds_grant(number))
+        self._same("count_claims", lambda one: one.machine.count_claims())
+        self._same("idle", lambda one: one.machine.idle())
+
+    def _same(self, what: str, call: Callable[[MachineHarness], Any]) -> Any:
         answers = []
         for harness in (self.restored, self.continued):
             try:
-                answers.append(harness.command(session, operation, *args))
+                answers.append(call(harness))
             except CommandError as error:
                 answers.append(type(error))
         # By code: two versions of a module each have their own classes of errors.
         one, other = (getattr(answer, "code", answer) for answer in answers)
-        assert one == other, f"{self._which}, {operation}{args} answers {answers[0]}"
+        assert one == other, f"{self._which}, {what} answers {answers[0]}, not {answers[1]}"
         return answers[1]
-
-    def query(self, session: int, operation: Any, *args: Any) -> Any:
-        """Ask both."""
-        answer = self.continued.query(session, operation, *args)
-        assert self.restored.query(session, operation, *args) == answer
-        return answer
 
     def advance(self, milliseconds: int) -> None:
         """Let log time pass for both."""
@@ -385,54 +396,109 @@ def check_machine(
     """Take a machine through a random history, and compare it with one that is restored on the way.
 
     `operations(random, number)` returns commands with their arguments, of which one is done next;
-    `number` is one that a command has answered lately, such as a token. Returns a digest of all
-    that it has answered and told: the same under any PYTHONHASHSEED, unless it looks at the order
-    of a set. With `previous`, an earlier version of the machine, it must do what that one does for
-    as long as the new version is not in force.
+    `number` is one that a command has answered lately, such as a token. Queries among them, and all
+    that need no arguments, are asked before and after each restore.
+
+    Returns a digest of all that it has answered and told: the same under any PYTHONHASHSEED, unless
+    it looks at the order of a set. With `previous`, an earlier version of the machine, it must do
+    what that one does for as long as the new version is not in force.
     """
-    random, both, digest = Random(seed), twins(kind, config, previous), sha256()
-    fitted: dict[str, bool] = {}
-    numbers, sessions, story = [0], [1, 2, 3], list[str]()
+    history, digest = _History(twins(kind, config, previous), operations, Random(seed)), sha256()
     try:
         for _ in range(steps):
-            chance = random.random()
-            if chance < 0.03:
-                story.append("restart")
-                both.restart()
-            elif chance < 0.06:
-                ended = sessions.pop(random.randrange(len(sessions)))
-                sessions.append(max(*sessions, ended) + 1)
-                story.append(f"session {ended} ends")
-                if random.random() < 0.5:
-                    heir = random.choice(sessions)
-                    story[-1] += f", and {heir} takes over"
-                    both.hand_over(ended, heir)
-                both.end(ended)
-            elif chance < 0.15:
-                story.append("time passes")
-                both.advance(random.randrange(20))
-            else:
-                name, args = random.choice(list(operations(random, random.choice(numbers))))
-                name, session = getattr(name, "__name__", name), random.choice(sessions)
-                story.append(f"session {session}: {name} {args}")
-                answer = both.command(session, name, *args)
-                story[-1] += f" -> {answer}"
-                fitted[name] = fitted.get(name) or _fits(both.continued.machine, name, args)
-                numbers = [*numbers[-20:], *(each for each in _flat(answer) if type(each) is int)]
-            told = [[one.session, one.kind, one.payload] for one in both.take()]
-            digest.update(pack([story[-1], told]))
-            _check_idle(both.restored)
-        never = sorted(name for name, fits in fitted.items() if not fits)
+            history.step()
+            told = [[one.session, one.kind, one.payload] for one in history.both.take()]
+            digest.update(pack([history.story[-1], told]))
+            _check_idle(history.both.restored)
+        never = sorted(name for name, fits in history.fitted.items() if not fits)
         assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
     except Exception as error:
-        error.add_note("\n".join([f"The last steps under seed {seed}:", *story[-20:]]))
+        error.add_note("\n".join([f"The last steps under seed {seed}:", *history.story[-20:]]))
         raise
     return digest.hexdigest()
 
 
+@attrs.define
+class _History:
+    """The random steps of `check_machine`."""
+
+    both: MachineTwins
+    operations: Callable[[Random, int], Iterable[Operation]]
+    random: Random
+    story: list[str] = attrs.field(factory=list)
+    fitted: dict[str, bool] = attrs.field(factory=dict)
+    """By operation: whether its arguments have ever been what it takes."""
+    numbers: list[int] = attrs.field(factory=lambda: [0])
+    sessions: list[int] = attrs.field(factory=lambda: [1, 2, 3])
+
+    def step(self) -> None:
+        chance = self.random.random()
+        if chance < 0.03:
+            self._restart()
+        elif chance < 0.06:
+            self._end_session()
+        elif chance < 0.07:
+            session = self.random.choice(self.sessions)
+            self.story.append(f"session {session} does not read its events")
+            self.both.cut(session)
+        elif chance < 0.15:
+            self.story.append("time passes")
+            self.both.advance(self.random.randrange(20))
+        else:
+            self._command()
+
+    def _restart(self) -> None:
+        self.story.append("queries")
+        self._ask()
+        self.story[-1] = "restart, then queries"
+        self.both.restart()
+        self.story[-1] += f" -> {sha256(pack(self._ask())).hexdigest()[:8]}"
+
+    def _ask(self) -> list[str]:
+        """Compare what no command needs to show: a field that `snapshot` lacks, or a cache."""
+        both = self.both
+        if both.restored.kind is not both.continued.kind:
+            return []  # no server compares these, so a new version may answer more
+        for session in self.sessions:
+            for number in self.numbers:
+                both.ask_as_servers_do(session, number)
+        queries = both.machine.queries
+        asked: list[Operation] = [(name, []) for name, one in queries.items() if not one.required]
+        asked += [one for one in self._draw() if one[0] in queries]
+        return [str(self._call(both.query, self.sessions[0], *one)) for one in asked]
+
+    def _end_session(self) -> None:
+        random, sessions = self.random, self.sessions
+        ended = sessions.pop(random.randrange(len(sessions)))
+        sessions.append(max(*sessions, ended) + 1)
+        self.story.append(f"session {ended} ends")
+        if random.random() < 0.5:
+            heir = random.choice(sessions)
+            self.story[-1] += f", and {heir} takes over"
+            self.both.hand_over(ended, heir)
+        self.both.end(ended)
+
+    def _command(self) -> None:
+        commands = [one for one in self._draw() if one[0] not in self.both.restored.kind.queries]
+        (name, args), session = self.random.choice(commands), self.random.choice(self.sessions)
+        self.story.append(f"session {session}: {name} {args}")
+        answer = self._call(self.both.command, session, name, args)
+        self.story[-1] += f" -> {answer}"
+        self.numbers = [*self.numbers[-20:], *(each for each in _flat(answer) if type(each) is int)]
+
+    def _draw(self) -> list[Operation]:
+        drawn = self.operations(self.random, self.random.choice(self.numbers))
+        return [(getattr(name, "__name__", name), args) for name, args in drawn]
+
+    def _call(self, call: Callable[..., Any], session: int, name: str, args: list[Any]) -> Any:
+        answer = call(session, name, *args)
+        self.fitted[name] = self.fitted.get(name) or _fits(self.both.machine, name, args)
+        return answer
+
+
 def _fits(machine: Machine, name: str, args: list[Any]) -> bool:
     try:
-        machine.commands[name].check(unpack(pack(args)))
+        (machine.commands.get(name) or machine.queries[name]).check(unpack(pack(args)))
     except CommandError:
         return False
     return True

@@ -1,5 +1,6 @@
 """Each primitive's machine in random histories, beside one that is restored on the way."""
 
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -20,9 +21,26 @@ CASES = [
 ]
 
 
+def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operation]]:
+    """Add each query to the table's commands, with arguments that these commands have."""
+
+    def operations(random: Random, number: int) -> list[Operation]:
+        found = TABLES[machine.type_name].operations(random, number)
+        known: list[Any] = [None, "", True, False, -1, 0, 1, 3, number]
+        known += [arg for _, args in found for arg in args]
+        known.append([one for one in known if type(one) is str][-2:])
+        for name, query in machine.queries.items():
+            rules = [rule for _, rule in query.parameters]
+            fitting = [[one for one in known if rule.fault(one) is None] for rule in rules]
+            found.append((name, [random.choice(values) for values in fitting]))
+        return found
+
+    return operations
+
+
 @pytest.mark.parametrize(("machine", "config"), CASES)
 def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str, Any]) -> None:
-    operations = TABLES[machine.type_name].operations
+    operations = with_queries(machine)
     for seed in range(3):
         check_machine(machine, operations, config, seed=seed, twins=Twins)
 
@@ -30,7 +48,7 @@ def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str
 @pytest.mark.parametrize(("machine", "config"), CASES)
 def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) -> None:
     """Reproduces an election that could not be restored with as many filters as it had taken."""
-    operations = TABLES[machine.type_name].operations
+    operations = with_queries(machine)
     for seed in range(4):
         with lowered(seed, PORTIONS, LIMITS):
             check_machine(machine, operations, config, steps=200, seed=seed, twins=Twins)

@@ -51,7 +51,7 @@ class Shelf(kit.Machine):
 
     @kit.query
     def names(self, context: kit.QueryContext) -> list[str]:
-        return list(self.values)
+        return sorted(self.values)
 
     def snapshot(self) -> Any:
         return sorted([name, *found] for name, found in self.values.items())
@@ -221,6 +221,35 @@ def test_the_order_of_a_set_shows_in_the_digest() -> None:
 def test_a_query_changes_nothing() -> None:
     with pytest.raises(AssertionError, match=r"query names.* changed the state"):
         MachineHarness(Curious).query(1, Curious.names)
+
+
+class Remembering(Shelf):
+    last = ""
+
+    @kit.command
+    def drop(self, context: kit.Context, name: str) -> bool:
+        was = super().drop(context, name)
+        self.last = name if was else self.last  # and `snapshot` does not have it
+        return was
+
+    @kit.query
+    def was_last(self, context: kit.QueryContext, name: str) -> bool:
+        return name == self.last
+
+
+class Owning(Remembering):
+    def keeps_open(self, context: kit.Context, session: int) -> bool:
+        return bool(self.last)
+
+
+def test_what_a_restore_loses_is_found_where_only_a_question_shows_it() -> None:
+    def asking(random: Random, number: int) -> list[tuple[str, list[Any]]]:
+        return [*operations(random, number), ("was_last", [random.choice("abc")])]
+
+    with pytest.raises(AssertionError, match=r"restored, was_last.* answers False, not True"):
+        check_machine(Remembering, asking)
+    with pytest.raises(AssertionError, match="restored, keeps_open answers False, not True"):
+        check_machine(Owning, operations)
 
 
 class Overlooking(Shelf):
