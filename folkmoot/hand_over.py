@@ -130,7 +130,7 @@ class HandOver:
         kept = [one for one in self._kept if one.counts]
         ids = sorted({one.resource.resource_id for one in kept})
         digest = hashlib.sha256(secret).digest()
-        client.core.targets.leave_all_but(set(ids))  # as the offer does
+        client.leave_all_but(set(ids))  # as the offer does
         client.core.reads.repeat()  # those under way may be answered behind it
         call = client.directory.send(Directory.offer, digest, self._within_ms, ids)
         await call.wait(self._timeout_s)

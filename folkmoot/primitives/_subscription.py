@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 import attrs
+from anyio import CancelScope
 from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import (
@@ -103,6 +104,7 @@ class Subscription(Generic[M]):
         self._since = 0
         self._end: FolkmootError | None = None
         self._waiter: Waiter[None] | None = None
+        self._asking: CancelScope | None = None
 
     @property
     def position(self) -> int:
@@ -153,6 +155,8 @@ class Subscription(Generic[M]):
         others = _OPEN[self._resource]
         others.discard(self)
         unsubscribe(self._resource, EVERYTHING, self._end, lambda: not others)
+        if self._asking is not None:
+            self._asking.cancel()  # the cluster may not answer for hours
         self._wake()
 
     def restart(self, since: int) -> None:
@@ -186,9 +190,10 @@ class Subscription(Generic[M]):
             if self._is_cut or self._is_behind:
                 if self._end is not None:
                     raise self._end  # what is buffered lies behind a hole
-                gap = await self._catch_up()
-                if gap is not None:
-                    return gap
+                with CancelScope() as self._asking:
+                    gap = await self._catch_up()
+                    if gap is not None:
+                        return gap
             elif self._buffer:
                 raw = self._buffer.popleft()
                 self._size_bytes -= len(raw[2])

@@ -19,7 +19,7 @@ inside `__anext__`.
 THE CUT AT ONE REVISION. The first state of a watch (`initial=True`), that of a Resync, and the
 listing of a map that is longer than one page are made alike:
 
-    1. subscribe; the answer's revision is s, and all changes after s come as events
+    1. subscribe, unless that still stands; all changes after some revision s come as events
     2. read the state, in pages if need be, each read at some index r >= s
     3. the events up to r have arrived before that answer (core/client_frames.py), so the buffer
        holds all that happened in (s, r]: fold them into the pages that were read before, and drop
@@ -35,11 +35,11 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 import attrs
-from anyio import sleep
+from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import (
@@ -102,12 +102,24 @@ class WatchEvent:
     """Of the keys and values in it."""
 
 
-class WatchBacklog(Protocol):
-    """Events that arrived while the state is being read."""
+@attrs.define
+class WatchBacklog:
+    """One reading of the state, with the events that arrive meanwhile.
+
+    It outlives a read that is cancelled, or who polls with a timeout would never get a large state.
+    """
+
+    _take: Callable[[int], list[WatchEvent]]
+    progress: Any = None
+    """A source that reads pages keeps here what it has so far, and goes on from that."""
+    pages: int = 0
+    present: Any = None
+    """What the source has returned."""
 
     def take_until(self, index: int) -> list[WatchEvent]:
         """Take what happened up to `index`, in order. All of it has arrived."""
-        ...
+        self.pages += 1
+        return self._take(index)
 
 
 class Source(Protocol[C_co]):
@@ -176,6 +188,8 @@ class Feed:
         self._watches: dict[int, Watch[Any]] = {}
         self._filters = Subscriptions()
         self._numbers = itertools.count(1)
+        self.index = 0
+        """Of the last event."""
 
     def join(self, watch: Watch[Any], resource: ResourceHandle) -> int:
         """Add a watch; return its number."""
@@ -196,9 +210,10 @@ class Feed:
 
     def on_event(self, index: int, kind: str, payload: object) -> None:
         """Hand an event to the watches that it is for."""
+        self.index = max(self.index, index)
         if kind in ("resync", MISSED):
             for watch in self._all():
-                watch.cut()
+                watch.cut(is_unsubscribed=kind == "resync")
         elif kind in LAST_EVENTS:
             for watch in self._all():
                 watch.end(end_of_resource(kind, payload, index, f"{watch} has ended"))
@@ -211,7 +226,7 @@ class Feed:
         """Cut all watches when the session is lost, and end them when the client is closed."""
         for watch in self._all():
             if state is ConnectionState.EXPIRED:
-                watch.cut()
+                watch.cut(is_unsubscribed=True)
             elif state is ConnectionState.CLOSED:
                 watch.end(ClosedError(f"{watch} has ended: the client is closed"))
 
@@ -268,6 +283,7 @@ class Watch(Generic[C]):
 
     - The buffer holds the changes after `revision` that the reader has not taken, in log order; it
       is empty, and stays empty, while the watch is cut.
+    - While there is a backlog, the buffer is for the state that is being read, not for the reader.
     - A cut is mended by the reader's next read. An end is final; what is buffered is read first.
     """
 
@@ -296,8 +312,9 @@ class Watch(Generic[C]):
         self._is_open = False
         self._waiter: Waiter[None] | None = None
         self._is_reading = False
-        self._pages = 0
-        """How often the source has taken events to fold them into what it reads."""
+        self._is_subscribed = False
+        self._backlog: WatchBacklog | None = None
+        self._asking: CancelScope | None = None
 
     async def __aenter__(self) -> Self:
         if self._number:
@@ -330,9 +347,10 @@ class Watch(Generic[C]):
         if not self._is_open:
             return
         self._is_open = False
-        self._buffer.clear()
+        self._forget()
         self._feed.leave(self._number, self._resource, self._end)
-        self._wake()
+        if self._asking is not None:
+            self._asking.cancel()  # the cluster may not answer for hours
 
     @property
     def _is_asking(self) -> bool:
@@ -354,7 +372,9 @@ class Watch(Generic[C]):
             raise UsageError(f"another task is reading from {self!r}: give it a watch of its own")
         self._is_reading = True
         try:
-            return self._pop() if self._buffer and self._first is None else await self._next()
+            if self._buffer and self._first is None and self._backlog is None:
+                return self._pop()
+            return await self._next()
         finally:
             self._is_reading = False
 
@@ -368,12 +388,13 @@ class Watch(Generic[C]):
             if self._first is not None:
                 first, self._first = self._first, None
                 return first
-            if self._buffer:
+            if self._buffer and self._backlog is None:
                 return self._pop()
             if self._end is not None:
                 raise self._end
-            if self._is_cut:
-                self._first = await self._read_state()
+            if self._is_cut or self._backlog is not None:
+                with CancelScope() as self._asking:
+                    self._first = await self._read_state()
                 continue  # it may have been closed meanwhile
             self._resource.client.check_process()
             self._waiter = Waiter()
@@ -392,14 +413,16 @@ class Watch(Generic[C]):
             self.cut()
         self._wake()
 
-    def cut(self) -> None:
+    def cut(self, *, is_unsubscribed: bool = False) -> None:
         """Forget what is buffered: the next read begins with the present state."""
+        if is_unsubscribed:
+            self._is_subscribed = False
         if self._end is None:
             self._forget()
 
     def _forget(self) -> None:
         self._is_cut = True
-        self._first = None
+        self._first = self._backlog = None
         self._buffer.clear()
         self._size_bytes = 0
         self._wake()
@@ -413,40 +436,57 @@ class Watch(Generic[C]):
     # In the reader's task:
 
     async def _begin(self) -> None:
-        """Subscribe; from then on nothing is missed."""
+        """From now on miss nothing after `revision`."""
+        self._is_cut = False
+        if self._is_subscribed:  # another `subscribe` could be refused: by a quota, or a full disk
+            self.revision = max(self.revision, self._feed.index)
+        else:
+            await self._subscribe()
+            self._take_until(self.revision)  # of an older watch with this filter
+
+    async def _subscribe(self) -> None:
         while True:
-            self._is_cut = False
-            with suppress(SessionExpired, OutcomeUnknown):
+            self._is_cut, self._is_subscribed = False, True
+            try:
                 self.revision = await self._resource.command(
                     SubscribedMachine.subscribe, *self.source.filter
                 )
-                break
+                return
+            except BaseException as error:
+                self._is_subscribed = False
+                self._forget()
+                if not isinstance(error, SessionExpired | OutcomeUnknown):
+                    raise
             # The session was lost on the way. The client opens another one; in that, again.
             await checkpoint()
-        self.take_until(self.revision)  # of an older watch with this filter
 
     async def _read_state(self) -> C:
-        """Subscribe and read the present state, until that succeeds without a hole."""
+        """Read the present state, until that succeeds without a hole."""
         self._room = _READING_EVENTS
         try:
             for _ in range(_CUTS_MAX):
                 with suppress(_Cut):
-                    await self._begin()
-                    self._pages = 0
-                    present = await self.source.present(self.revision, self)
-                    if self._pages > 1:
-                        await self._confirm_pages()
-                    self.take_until(self.revision)
-                    return present
+                    return await self._read_on()
                 if self._end is not None:
                     raise self._end
-        except BaseException:
+            raise Overloaded(f"{self!r}: changes come faster than the state can be read")
+        except Exception:
             self._forget()  # also where it has ended: what is buffered lies behind a hole
             raise
-        finally:
-            self._room = self._buffer_max
-        self.cut()
-        raise Overloaded(f"{self!r}: changes come faster than the state can be read")
+
+    async def _read_on(self) -> C:
+        """Begin to read the state, or go on where a read was cancelled."""
+        if self._backlog is None:
+            await self._begin()
+            self._backlog = WatchBacklog(self._take_until)
+        backlog = self._backlog
+        if backlog.present is None:
+            backlog.present = await self.source.present(self.revision, backlog)
+        if backlog.pages > 1:
+            await self._confirm_pages()
+        self._take_until(self.revision)
+        self._backlog, self._room = None, self._buffer_max
+        return cast("C", backlog.present)
 
     async def _confirm_pages(self) -> None:
         """Pages make one state only with every event between them. Servers that leave some out say
@@ -459,11 +499,10 @@ class Watch(Generic[C]):
         if self._end is not None:
             raise self._end  # the resync would not come any more
 
-    def take_until(self, index: int) -> list[WatchEvent]:
-        """Take what happened up to `index` out of the buffer (see Backlog)."""
+    def _take_until(self, index: int) -> list[WatchEvent]:
+        """Take what happened up to `index` out of the buffer."""
         if self._is_cut:
             raise _Cut
-        self._pages += 1
         taken = []
         while self._buffer and self._buffer[0].index <= index:
             event = self._buffer.popleft()

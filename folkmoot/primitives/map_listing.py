@@ -76,8 +76,7 @@ async def read_range(
     limit: int | None = None,
 ) -> Found:
     """Read a range at one index >= `since`, as the module's docstring explains."""
-    found: dict[str, bytes] = {}
-    boundary = where.start
+    found, boundary = backlog.progress or (dict[str, bytes](), where.start)
     more = True
     while more and (limit is None or len(found) < limit):
         # Behind `since`, which this session has seen, any server will do, and none needs a round.
@@ -91,6 +90,7 @@ async def read_range(
         found.update(zip(keys, values or repeat(b""), strict=False))
         if more:
             boundary = keys[-1] + "\0"
+            backlog.progress = found, boundary
     return dict(sorted(found.items())[:limit]), since
 
 

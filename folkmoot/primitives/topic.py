@@ -348,6 +348,8 @@ class Consumer(Generic[V]):
         self._reader = reader
         self._auto_ack = auto_ack
         self._holding: Holding | None = None
+        self._claiming: anyio.CancelScope | None = None
+        self._is_left = False
         self._was_there = False
         """The cursor has existed: if it does not after a lost session, it was deleted."""
         self._read = 0  # the last one delivered
@@ -394,10 +396,11 @@ class Consumer(Generic[V]):
             self._done = self._read
             if not (self._is_acknowledging() and self._reader.is_ready):
                 self._send_acknowledgement()
-        while True:
+        while not self._is_left:
             holding = self._held()
             if holding.end_now() is not None:
-                await self._claim()
+                with anyio.CancelScope() as self._claiming:
+                    await self._claim()
                 continue
             with anyio.CancelScope() as holding.body:
                 item = await self._reader.__anext__()
@@ -407,6 +410,7 @@ class Consumer(Generic[V]):
                     return Resync(item, item.upto)
                 return Delivery(item.value, item.revision, item.time, self, holding.token)
             holding.body = None
+        raise StopAsyncIteration
 
     async def acknowledge(self, revision: int, token: int | None = None) -> None:
         """Acknowledge all messages up to a revision. Raises NotHeld as `Delivery.ack` does."""
@@ -493,7 +497,10 @@ class Consumer(Generic[V]):
 
     async def _leave(self) -> None:
         holding = self._held()
+        self._is_left = True
         self._reader.close()
+        if self._claiming is not None:
+            self._claiming.cancel()  # or it would be given the cursor later, and keep it
         if holding.counts:
             with suppress(FolkmootError):
                 self._send_acknowledgement()

@@ -97,15 +97,16 @@ class TreeMachine(MapMachine):
         """
         below, names = path + "/", dict[str, None]()
         start = below + after + "\0" if after else below
-        looked = size_bytes = 0
+        last, looked, size_bytes = after, 0, 0
         while (key := next(self._keys.walk(start), None)) is not None and key.startswith(below):
             name, slash, _ = key[len(below) :].partition("/")
             looked += 1
-            if len(names) >= PAGE_KEYS_MAX or looked > LOOKED_MAX or size_bytes > PAGE_BYTES_MAX:
-                return list(names), after
-            if not slash and name > after:
+            is_full = len(names) >= PAGE_KEYS_MAX or size_bytes > PAGE_BYTES_MAX
+            if last > after and (is_full or looked > LOOKED_MAX):
+                return list(names), last
+            if not slash and name > last:
                 names[name] = None
                 size_bytes += len(name)
             start = f"{below}{name}0" if slash else key + "\0"  # "0" comes behind "/"
-            after = name
+            last = max(last, name)  # what is below "a" comes behind "a!"
         return list(names), ""

@@ -45,7 +45,7 @@ FOR_TASKS = {
     },
     folkmoot.sync.Task: {"guard", "body_ended", "error_of_loss", "is_of", "is_over_by", "load"},
     folkmoot.sync.Guarded: {"is_told"},
-    folkmoot.sync.Watch: {"take", "take_until", "cut", "end"},
+    folkmoot.sync.Watch: {"take", "cut", "end"},
     folkmoot.sync.StateChanges: {"add"},
     # A listener, and a command without waiting for its answer, belong to the event loop.
     folkmoot.sync.ResourceHandle: {

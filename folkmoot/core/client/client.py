@@ -20,7 +20,7 @@ import random
 import secrets
 import weakref
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -354,6 +354,14 @@ class Client:
         while self.leaving is not None:
             await self.leaving.wait()
             self._check()
+
+    def leave_all_but(self, resource_ids: Container[int]) -> None:
+        """Note that the next command leaves all other resources, and so ends their events."""
+        self.core.targets.leave_all_but(resource_ids)
+        for resource in list(self._resources.values()):
+            if resource.resource_id not in resource_ids:
+                for listener in tuple(resource.listeners):
+                    listener.on_event(0, "resync", None)
 
     @property
     def listeners(self) -> list[ResourceListener]:

@@ -60,6 +60,7 @@ class StateChanges:
 
     async def __aexit__(self, *exc_info: object) -> None:
         self._observers.pop(self, None)
+        self._wake()
 
     @property
     def _is_asking(self) -> bool:
@@ -73,7 +74,7 @@ class StateChanges:
         if self not in self._observers:
             raise UsageError("states() is observed inside `async with`")
         while not self._changes:
-            if self._is_over():
+            if self._is_over() or self not in self._observers:
                 raise StopAsyncIteration
             self._waiter = Waiter()
             await self._waiter.wait()
@@ -82,5 +83,8 @@ class StateChanges:
     def add(self, change: StateChange) -> None:
         """Take a change."""
         self._changes.append(change)
+        self._wake()
+
+    def _wake(self) -> None:
         if self._waiter is not None:
             self._waiter.set_result(None)
