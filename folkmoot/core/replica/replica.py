@@ -493,7 +493,7 @@ class Replica:
             clients.session_ended(ended)
         if applied.opened or applied.ended:
             self.upkeep.look()
-        if applied.ended or applied.resyncs:
+        if applied.ended or applied.resyncs or applied.flooded:
             self._count_losses(applied)
 
     def _count_losses(self, applied: Applied) -> None:
@@ -501,6 +501,8 @@ class Replica:
         if self.raft.is_leader_ready:
             self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
             self.counts.resyncs += applied.resyncs
+            if applied.flooded:
+                self.trace(applied.flooded)
 
     def _tell_leader(self, now: float) -> None:
         if self._told_leader is None:

@@ -8,13 +8,14 @@ from __future__ import annotations
 from bisect import bisect_left
 from enum import Enum
 from operator import itemgetter
-from typing import Any
+from typing import Any, ClassVar
 
 import attrs
 
 from folkmoot.core.audit import Audited
 from folkmoot.core.fault_record import Fault
 from folkmoot.core.state.machine_faults import ResourceFailed
+from folkmoot.core.trace import TraceEvent
 
 
 class Untaken(Enum):
@@ -115,6 +116,21 @@ class Found:
     """Resources whose machine could not say there what its state is: all members try it now."""
 
 
+@attrs.frozen
+class Flooded(TraceEvent):
+    """A batch had more events than can be sent, and those of this resource were left out."""
+
+    severity: ClassVar[str] = "warning"
+    resource: str
+    sessions: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.resource} had more events at once than can be sent: its {self.sessions} "
+            "sessions are told to read it anew. Change less at a time, or watch less of it"
+        )
+
+
 @attrs.define
 class Applied:
     """The results and events of a batch, which a server passes on to its own clients."""
@@ -130,5 +146,7 @@ class Applied:
     """Resources that have broken."""
     found: list[Found] = attrs.field(factory=list)
     audited: list[Audited] = attrs.field(factory=list)
+    flooded: Flooded | None = None
+    """The first such resource: the others only came behind it."""
     resyncs: int = 0
     """How often a session was told that it has missed events of a resource."""

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import takewhile
 
-from folkmoot.core.state.apply_results import Applied
+from folkmoot.core.state.apply_results import Applied, Flooded
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
@@ -160,6 +160,9 @@ class EntryFrame:
             for session_id in sorted(context.overflowed):
                 self._settle(session_id)
         if context.flooded:
+            if self.applied.flooded is None:
+                first = next(iter(context.flooded.values()))
+                self.applied.flooded = Flooded(first.describe(), len(first.sessions))
             context.settle_flooded()
         if context.bereft:
             self._directory.collect(context.bereft, context)

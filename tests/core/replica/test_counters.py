@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
+
 from folkmoot.core.replica.status import metrics
+from folkmoot.core.state.apply_results import Flooded
 from folkmoot.core.state.sessions import encode_close, encode_open
 from tests.core.members import Members
 from tests.core.scratch import SMALL, named
@@ -52,6 +55,20 @@ def test_a_watcher_that_falls_behind_is_counted() -> None:
     for _ in range(SMALL.session_events_max + 1):
         world.do([named("x"), "add", [1]])
     assert said(world, "resyncs") == [1, 0, 0]
+
+
+def test_the_leader_names_a_resource_that_had_too_much_to_tell(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, traced = cluster(3), list[object]()
+    world.do([named("x"), "watch", []])
+    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", 0)
+    for one in world.up:
+        monkeypatch.setattr(one.replica, "trace", traced.append)
+    world.do(*[[named("x"), "add", [1]]] * 3)
+    world.settle()
+    (told,) = [str(one) for one in traced if isinstance(one, Flooded)]
+    assert "'x'" in told
 
 
 def test_broken_resources_are_counted_and_not_named() -> None:
