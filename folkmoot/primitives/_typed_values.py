@@ -27,7 +27,7 @@ from datetime import time, timedelta
 from decimal import Decimal
 from enum import Enum
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 import cattrs
@@ -88,7 +88,7 @@ class Structure:
         if self._exact and type(value) is not kind:
             # A subclass would pass, and silently lose the fields that it adds.
             raise TypeError(f"exactly {kind.__qualname__} is needed")
-        if is_typeddict(kind):
+        if hasattr(kind, "__required_keys__"):  # a TypedDict, also of typing_extensions
             _need(dict, value)
         elif isinstance(kind, type) and kind is not Any and not self._exact:
             _need(kind, value)
@@ -241,6 +241,7 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
     converter.register_unstructure_hook_factory(_is_stored_by_name, lambda _: _to_name)
     converter.register_unstructure_hook_factory(_has_number_keys, _write_number_keys)
     _tell_types_of_named_tuples(converter)
+    _look_through_qualifiers(converter)
     fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
     return converter, fields
@@ -259,6 +260,21 @@ def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
     converter.register_structure_hook_factory(is_namedtuple, read)
     converter.register_unstructure_hook_factory(
         is_namedtuple, lambda kind: converter.get_unstructure_hook(plain(kind))
+    )
+
+
+def _look_through_qualifiers(converter: cattrs.Converter) -> None:
+    """Take a TypedDict's `ReadOnly[X]` for X, which cattrs does not do."""
+
+    def is_qualified(kind: object) -> bool:
+        # By name: typing has ReadOnly from Python 3.13 on, and typing_extensions before.
+        return getattr(get_origin(kind), "_name", "") in ("ReadOnly", "Required", "NotRequired")
+
+    converter.register_structure_hook_func(
+        is_qualified, lambda data, kind: converter.structure(data, get_args(kind)[0])
+    )
+    converter.register_unstructure_hook_factory(
+        is_qualified, lambda kind: converter.get_unstructure_hook(get_args(kind)[0])
     )
 
 

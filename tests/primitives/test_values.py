@@ -19,6 +19,7 @@ from zoneinfo import ZoneInfo
 import attrs
 import hypothesis.strategies as st
 import pytest
+import typing_extensions
 from hypothesis import given
 
 from folkmoot.core.errors import TooLarge, UsageError
@@ -272,6 +273,15 @@ def test_a_text_is_neither_an_object_nor_a_list(codec: str, kind: Any, data: Any
     `folkmoot set jobs 1 '{"kind": "mail"}'` in a new map."""
     with pytest.raises(DecodeError, match=why):
         values(kind, codec).decode("k", values(codec=codec).encode("k", data))
+
+
+@pytest.mark.parametrize("codec", ["msgpack", "json"])
+def test_fields_of_a_typed_dict_may_be_read_only(codec: str) -> None:
+    kind: Any = typing_extensions.TypedDict  # typing has ReadOnly from Python 3.13 on
+    read_only, optional = typing_extensions.ReadOnly, typing_extensions.NotRequired
+    coded = values(kind("Order", {"a": read_only[UUID], "b": read_only[optional[date]]}), codec)
+    for value in ({"a": uuid4()}, {"a": uuid4(), "b": date(2026, 1, 2)}):
+        assert coded.decode("k", coded.encode("k", value)) == value
 
 
 def test_programs_of_two_versions_share_a_map() -> None:
