@@ -35,7 +35,7 @@ def test_each_generator_skips_ahead_once_in_each_epoch() -> None:
 
 
 def test_who_may_take_ids_cannot_have_them_given_out_again() -> None:
-    assert IdGeneratorMachine.actions["set"] == "admin"
-    assert IdGeneratorMachine.actions["compare_and_set"] == "admin"
+    assert IdGeneratorMachine.folkmoot_actions["set"] == "admin"
+    assert IdGeneratorMachine.folkmoot_actions["compare_and_set"] == "admin"
     with pytest.raises(BadCommand):
         Harness(IdGeneratorMachine).command(1, "add", -3)

@@ -28,7 +28,7 @@ def test_what_operations_do_is_known() -> None:
         f"{machine.type_name}.{name}"
         for machine in BUILTIN_MACHINES
         for name in machine.commands
-        if machine.actions[name] == "admin"
+        if machine.folkmoot_actions[name] == "admin"
     }
     assert operating == {
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
@@ -42,6 +42,6 @@ def test_what_operations_do_is_known() -> None:
             "schedule.forget",
         ),
     }
-    assert LockMachine.actions["acquire"] == "lock"
-    assert MapMachine.actions["set"] == "write"
-    assert MapMachine.actions["get"] == "read"
+    assert LockMachine.folkmoot_actions["acquire"] == "lock"
+    assert MapMachine.folkmoot_actions["set"] == "write"
+    assert MapMachine.folkmoot_actions["get"] == "read"

@@ -60,6 +60,8 @@ class Bootstrap:
             fields = {**unpack(data)}
             limits, cluster = fields.pop("limits", {}), fields.pop("cluster", None)
             succeeds = fields.pop("succeeds", ())
+            if type(limits) is dict:  # 0.1.0 took `sessions_max=1e4`, and kept it so
+                limits = {name: _whole(most) for name, most in limits.items()}
             if not is_dict_of(int, limits) or not {bytes}.issuperset(map(type, succeeds)):
                 raise TypeError(f"limits {limits!r:.80}, earlier clusters {succeeds!r:.80}")
             return cls(Configuration.decode(fields, 0), limits, cluster, succeeds)
@@ -68,6 +70,10 @@ class Bootstrap:
                 f"the first members and limits in MANIFEST cannot be read: {error}; use the "
                 "release that wrote this directory, or rebuild this member from the others"
             ) from error
+
+
+def _whole(number: object) -> object:
+    return int(number) if type(number) is float and number.is_integer() else number
 
 
 def differing(ours: LimitsConfig, theirs: Mapping[str, object]) -> dict[str, tuple[int, object]]:

@@ -63,7 +63,7 @@ class Authorizer:
 
     def _check_id(self, identity: str, resource_id: int, name: str) -> None:
         resource = self._directory.resources.get(resource_id)
-        action = None if resource is None else resource.machine.actions.get(name)
+        action = None if resource is None else resource.machine.folkmoot_actions.get(name)
         self._check_resource(identity, action, resource)
         if action is not None:
             if len(self._allowed) >= _REMEMBERED_MAX:
@@ -72,7 +72,10 @@ class Authorizer:
 
     def _check_directory(self, identity: str, name: str, args: list[Any], may_create: bool) -> None:
         """Most operations of the directory are about their first argument: a name, or an id."""
-        action, first = self._directory.actions.get(name, "admin"), args[0] if args else None
+        action, first = (
+            self._directory.folkmoot_actions.get(name, "admin"),
+            args[0] if args else None,
+        )
         if action == ANYBODY:
             return
         if action in ("read", "create") and type(first) is str:

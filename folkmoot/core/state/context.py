@@ -67,6 +67,8 @@ WORDS_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
 ITEMS_MAX = 1 << 16
 """Items that one entry may own."""
+FIRST_ITEMS_MAX = 1 << 24
+"""The same in entries of 0.1.0, where it followed from the size of a frame."""
 _NONE_MAY = 1 << 64
 """As `EntryContext.retained`: an index that no entry has."""
 
@@ -326,7 +328,7 @@ class EntryContext(ReadContext):
     ) -> None:
         """Publish one event to one or several sessions (see `Context.publish`)."""
         resource_id = self.resource.id
-        if type(kind) is not str or (kind in OF_SERVERS and not self._speaks_itself):
+        if not isinstance(kind, str) or (kind in OF_SERVERS and not self._speaks_itself):  # type: ignore[redundant-expr]
             raise wrong_kind(kind)
         index = self.effect = self.index
         if self.published != index:
@@ -650,7 +652,8 @@ class EntryContext(ReadContext):
             raise UsageError("retain() twice in one entry")
         if not self.resource.by_entries:
             raise UsageError("retain() by a machine whose retention is STATE")
-        if type(count) is not int or not 1 <= count <= ITEMS_MAX:
+        most = FIRST_ITEMS_MAX if self.is_first_release else ITEMS_MAX
+        if type(count) is not int or not 1 <= count <= most:
             raise UsageError(
                 f"retain({count!r}): an entry owns 1 to {ITEMS_MAX} items, or says nothing"
             )

@@ -42,8 +42,12 @@ Who drives it: `core/state/multiplexer.py`, on every server alike, one entry aft
 
 from __future__ import annotations
 
+import dis
 import enum
+import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from itertools import pairwise
+from types import FunctionType
 from typing import Any, ClassVar, Protocol, Self, TypeVar
 
 import attrs
@@ -332,8 +336,8 @@ class Machine:
     """
     action: ClassVar[Action] = "write"
     """The right that its commands need, but for those that are marked by `needs`."""
-    actions: ClassVar[Mapping[str, str]] = {}
-    """The right that each operation needs, by name."""
+    folkmoot_actions: ClassVar[Mapping[str, str]] = {}
+    """The right that each operation needs, by name. (Users' machines have `actions`.)"""
     commands: Mapping[str, Operation] = {}
     """By name, like `queries`. A resource's machine has both as its cluster's limits make them."""
     queries: Mapping[str, Operation] = {}
@@ -354,7 +358,7 @@ class Machine:
                     cls.__name__, function
                 )
         cls.commands, cls.queries = commands, queries
-        cls.actions = {
+        cls.folkmoot_actions = {
             name: getattr(operation.function, "folkmoot_action", usual)
             for operations, usual in ((queries, "read"), (commands, cls.action))
             for name, operation in operations.items()
@@ -551,30 +555,25 @@ class Registry:
                 raise UsageError(
                     f"{kind.__name__}.type_version is {kind.type_version!r}: it is an int, from 1"
                 )
-            for method in _CALLED:
-                if not callable(getattr(kind, method)):
-                    raise UsageError(f"{kind.__name__}.{method} is {getattr(kind, method)!r}")
             if kind.type_name in machines:
                 other = machines[kind.type_name].__name__
                 raise UsageError(
                     f"{kind.__name__} and {other} are both {kind.type_name!r}: give yours another "
                     "type_name. If 0.1.0 has stored such resources, read docs/upgrading.md first"
                 )
+            _check_names(kind)
             _check_retention(kind)
             _check_actions(kind)
             machines[kind.type_name] = kind
         return cls(machines)
 
 
-_CALLED = (
-    "keeps_open",
-    "session_ended",
-    "on_deadline",
-    "cut_subscriptions",
-    "holds_grant",
-    "idle",
-    "trim",
-)
+_HOOKS = {
+    name: hook
+    for name, hook in vars(Machine).items()
+    if name[0] != "_" and isinstance(hook, FunctionType | property | classmethod)
+}
+"""What servers call or read."""
 _NEEDED = {
     Retention.STATE: ("snapshot", "restore"),
     Retention.ENTRIES: ("snapshot", "restore_item"),
@@ -585,9 +584,48 @@ _FOREIGN = {
 }
 
 
+def _check_names(kind: type[Machine]) -> None:
+    """Raise UsageError where a class uses a name of `Machine` for something else.
+
+    Here the server does not start. Found out while entries are applied, it breaks the resource.
+    """
+    assigned = {name for base in kind.__mro__ for name in _assigned_by(base.__init__)}  # type: ignore[misc]
+    for name, hook in _HOOKS.items():
+        own = inspect.getattr_static(kind, name)
+        if own is hook:
+            fault = "is assigned in __init__" if name in assigned else ""
+        elif hasattr(own, "folkmoot_operation"):
+            fault = f"is a {own.folkmoot_operation}"
+        elif isinstance(hook, property):
+            fault = "is a method" if callable(own) else ""
+        else:
+            fault = "" if callable(getattr(kind, name)) else f"is {own!r}"
+        if fault:
+            what = "property" if isinstance(hook, property) else "method"
+            raise UsageError(
+                f"{kind.__name__}.{name} {fault}, but Machine has a {what} of that name which "
+                f"servers use: rename yours, or make it such a {what}"
+            )
+
+
+def _assigned_by(function: object) -> set[str]:
+    """Return the attributes that a method sets on `self`."""
+    function = inspect.unwrap(function) if callable(function) else None
+    if not isinstance(function, FunctionType) or not function.__code__.co_argcount:
+        return set()
+    itself, steps = function.__code__.co_varnames[0], pairwise(dis.get_instructions(function))
+    return {
+        store.argval
+        for load, store in steps
+        if store.opname == "STORE_ATTR"
+        # From 3.13 on one instruction may load two variables.
+        and (load.argval[-1] if type(load.argval) is tuple else load.argval) == itself
+    }
+
+
 def _check_actions(kind: type[Machine]) -> None:
     """Raise UsageError for an operation of which it is not known who may do it."""
-    for name, action in kind.actions.items():
+    for name, action in kind.folkmoot_actions.items():
         if action not in ACTIONS:
             raise UsageError(
                 f"{kind.__name__}.{name} needs the right {action!r}: there are {', '.join(ACTIONS)}"

@@ -206,7 +206,9 @@ def _relies(session: Session, old: Policy, new: Policy) -> bool:
     before, after = old.rights_of(session.identity), new.rights_of(session.identity)
     for resource in session.opened.values():
         lost = (before.on(resource.name) - after.on(resource.name)) & _LASTING
-        if lost and ("read" in lost or not lost.isdisjoint(resource.machine.actions.values())):
+        if lost and (
+            "read" in lost or not lost.isdisjoint(resource.machine.folkmoot_actions.values())
+        ):
             return True
     return False
 

@@ -747,7 +747,7 @@ class Directory(PolicyCommands):
         return session
 
 
-Directory.actions = {
+Directory.folkmoot_actions = {
     name: declared_action(operation.function)
     for name, operation in {**Directory.queries, **Directory.commands}.items()
 }

@@ -50,7 +50,10 @@ class ResourceTypes:
         self.commands = {name: _under(limits, kind.commands) for name, kind in kinds}
         self._queries = {name: _under(limits, kind.queries) for name, kind in kinds}
         self.operating = frozenset(
-            name for _, kind in kinds for name, action in kind.actions.items() if action == "admin"
+            name
+            for _, kind in kinds
+            for name, action in kind.folkmoot_actions.items()
+            if action == "admin"
         )
         """The names of the commands that need the right "admin" in some type."""
         self._accepted = ("", b"")
@@ -75,7 +78,7 @@ class ResourceTypes:
     def action_of(self, type_name: str, name: str) -> str | None:
         """Return the right that an operation needs; None: there is no such operation."""
         kind = self.machines.get(type_name)
-        return None if kind is None else kind.actions.get(name)
+        return None if kind is None else kind.folkmoot_actions.get(name)
 
     def may_store(self, type_name: str, name: str, args: list[object]) -> bool:
         """Whether a command may add to what its resource stores."""

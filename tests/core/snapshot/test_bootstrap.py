@@ -6,6 +6,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+import attrs
 import pytest
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
@@ -90,6 +91,13 @@ def test_a_directory_of_an_earlier_release_has_neither_limits_nor_a_name() -> No
     assert begun.limits["value_bytes_max"] == 100
     old = begun.configuration.to_payload()
     assert Bootstrap.decode(old) == Bootstrap(begun.configuration, {}, None)
+
+
+def test_a_limit_that_0_1_0_kept_as_a_float_is_read() -> None:
+    begun = Bootstrap.of(NodeConfig(), {})
+    kept: Any = {"sessions_max": 1e4}
+    found = Bootstrap.decode(attrs.evolve(begun, limits=kept).encode())
+    assert repr(found.limits) == "{'sessions_max': 10000}"
 
 
 def test_what_is_documented_as_replicated_is_what_members_compare() -> None:

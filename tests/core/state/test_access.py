@@ -91,7 +91,11 @@ def test_the_right_of_each_operation_is_written_down(rewrite: bool) -> None:
     None may change once it is released, as entries are applied again.
     """
     kinds: tuple[type[Machine], ...] = (Directory, *BUILTIN_MACHINES)
-    lines = [f"{k.type_name}.{name} {action}" for k in kinds for name, action in k.actions.items()]
+    lines = [
+        f"{k.type_name}.{name} {action}"
+        for k in kinds
+        for name, action in k.folkmoot_actions.items()
+    ]
     lines += [f"server.{name} {action_of(name)}" for name in ADMIN_OPERATIONS]
     if rewrite:
         GOLDEN.write_text("\n".join(sorted(lines)) + "\n")
@@ -104,7 +108,7 @@ def test_every_operation_under_every_right(machine: type[Machine]) -> None:
     for right in (None, *ACTIONS):
         world = World(elsewhere="admin", **({"it": right} if right else {}))
         by_id, ann = world.root.open("it", machine.type_name), world.as_()
-        for name, needed in machine.actions.items():
+        for name, needed in machine.folkmoot_actions.items():
             is_denied = right not in GIVEN_BY[needed]
             for reference in (by_name, by_id):
                 before = world.mux.directory.snapshot()
@@ -122,7 +126,7 @@ def test_every_operation_of_the_directory_under_every_right(right: str | None) -
     world = World(**({"it": right} if right else {}))
     check, it = world.mux.directory.authorizer.check, world.root.open("it", "map")
     allowed = {"anybody": True, "admin": False, "delete": right in ("delete", "admin")}
-    for name, needed in Directory.actions.items():
+    for name, needed in Directory.folkmoot_actions.items():
         operation = [0, name, [it if needed == "delete" else "it"]]
         check("client/root", operation)
         if allowed.get(needed, right is not None):

@@ -1,12 +1,14 @@
 """What the machine contract checks before any machine runs."""
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from enum import StrEnum
 from typing import Annotated, Any, cast
 
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import BadCommand, ConfigError, UsageError
+from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -19,6 +21,7 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Size, rule_of
+from tests.core.scratch import Log
 
 
 class Base(Machine):
@@ -187,6 +190,52 @@ def test_a_machine_takes_no_configuration_unless_it_says_so() -> None:
     Base({})
     with pytest.raises(ConfigError, match="a base has no setting 'size'; it has none"):
         Base({"size": 1})
+
+
+def test_a_name_that_servers_use_is_not_for_something_else() -> None:
+    """Reproduces machines of 0.1.0 that broke when their log was applied, or lost its writes."""
+
+    def init(self: Any, config: Mapping[str, Any]) -> None:
+        self.stored_bytes = 0
+
+    def init_by_variable(self: Any, config: Mapping[str, Any]) -> None:
+        self.owned_by = config
+
+    def draft(self: Any, context: Context) -> None: ...
+
+    for members, text in (
+        ({"__init__": init}, "Old.stored_bytes is assigned in __init__"),
+        ({"__init__": init_by_variable}, "Old.owned_by is assigned in __init__"),
+        ({"draft": command(draft)}, "Old.draft is a command"),
+        ({"stays_until": lambda self: 0}, "Old.stays_until is a method"),
+    ):
+        with pytest.raises(UsageError, match=text):
+            Registry.of([type("Old", (Base,), members)])
+    kind: Any = type("Old", (Base,), {"__init__": init, "stored_bytes": 0, "actions": ("a", "b")})
+    Registry.of([kind])
+    assert kind.actions == ("a", "b")
+
+
+def test_what_0_1_0_let_a_machine_do_does_not_break_it() -> None:
+    class Old(Machine):
+        type_name = "old"
+        retention = Retention.ENTRIES
+
+        @command
+        def fill(self, context: Context) -> None:
+            context.retain(70_000)
+            context.publish(context.session, StrEnum("Kind", "filled").filled)  # type: ignore[attr-defined]
+
+        def snapshot(self) -> Any: ...
+        def restore_item(self, *args: Any) -> None: ...
+
+    for is_first_release in (True, False):
+        log = Log(registry=Registry.of([Old]))
+        log.mux._frame.context.is_first_release = is_first_release
+        client = log.client()
+        with suppress(CommandError):
+            client.do(client.open("o", "old"), "fill")
+        assert bool(log.faults) is not is_first_release
 
 
 def test_the_registry_names_what_is_wrong_with_a_class() -> None:

@@ -93,7 +93,7 @@ def signatures(kind: type[Machine]) -> Iterator[str]:
         types[required:] = [
             f"{one} = {value!r}" for one, value in zip(types[required:], defaults, strict=True)
         ]
-        marks = kind.actions[name] + (", frees" if operation.frees else "")
+        marks = kind.folkmoot_actions[name] + (", frees" if operation.frees else "")
         yield f"{kind.type_name}: {name}({', '.join(types)}): {marks}"
 
 
