@@ -129,6 +129,7 @@ $(STAMP): pyproject.toml | $(BIN)/python
 	@echo "Installing folkmoot and the tools for its development into $(VENV) ..."
 	@$(PIP) install -e '.[dev,fast]' || { \
 	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e '.[dev]'; }
+	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
 	@touch $(RUN) $@
 
 $(SITE): pyproject.toml | $(BIN)/python

@@ -116,6 +116,8 @@ def test_flask_charges_once(start: Start, folkmoot_servers: Servers, server: str
     (port,) = free_ports(1)
     if server == "gunicorn":
         program = start(*GUNICORN, f"--bind=127.0.0.1:{port}", "examples.flask_app:app")
+    elif not Path(UWSGI).exists():
+        pytest.skip("needs uWSGI: pip install -e '.[uwsgi]'")
     else:
         program = start(
             *(UWSGI, "--master", "--processes=3", "--threads=4", "--enable-threads"),
