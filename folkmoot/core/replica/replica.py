@@ -509,6 +509,9 @@ class Replica:
             self.timings.delayed(Delay.NO_LEADER, self._leader_since, now)
         self._told_leader, self._leader_since = self.raft.leader, now
         self.clients.leader_changed()
+        if not self.findings.is_quiet:
+            self.findings.leader_changed()
+            self.upkeep.look()
 
     def check_leader(self) -> None:
         """Raise NotLeader, naming who leads, unless this server does."""

@@ -302,6 +302,12 @@ class Findings:
         self._new[key] = None
         self._say_at = 0.0
 
+    def leader_changed(self) -> None:
+        """Say at once what is not in the log yet: it may have been lost with the last leader, and a
+        member that is alone now has only SETTLED_MS for it.
+        """
+        self._say_at = 0.0
+
     def say(self, now: float) -> Group | None:
         """Return what is to go into the log now; it comes again until it is there."""
         if now < self.deadline():

@@ -289,3 +289,18 @@ def test_all_that_have_read_a_log_have_the_same_verdicts(seed: int) -> None:
         expected = {key: fault for key, fault in everything.items() if key[0] > index}
         assert story.read_from(index) == expected
         assert story.apply_from(index) == expected
+
+
+def test_what_was_found_is_said_again_to_the_next_leader_at_once() -> None:
+    """Reproduces a member that was alone by then, and took its own fault for a changed machine."""
+    world = Members(3)
+    world.start()
+    old = world.elect()
+    findings = next(one for one in world.up if one is not old).replica.findings
+    findings.retry_s = 1000
+    findings.could_not_save(99)
+    assert findings.say(world.now) is not None  # and lost on its way
+    old.kill()
+    world.elect()
+    world.run(1.0)
+    assert findings.is_quiet
