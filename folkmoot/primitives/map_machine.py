@@ -240,7 +240,10 @@ class MapMachine(SubscribedMachine):
         before = self._values.get(key)
         if before is None or (if_value is not None and before != if_value):
             return None
-        return self.set(context, key, value, ttl)
+        revision = self.set(context, key, value, ttl)
+        if if_value is not None and key not in self._owners:  # or the old value stays on the disk
+            context.restate("set", key, value, ttl)
+        return revision
 
     @command
     def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:

@@ -97,6 +97,19 @@ def test_an_item_that_fails_is_not_kept_a_second_time() -> None:
     assert client.do(queue, "take", 99, False)[1:] == [item, 51, bytes(100_000)]
 
 
+@pytest.mark.parametrize("ttl_ms", [0, 1000])
+def test_the_value_that_a_replace_asks_for_is_not_kept(ttl_ms: int) -> None:
+    """Reproduces 500 KB on each disk for each key of one byte, which no quota counted."""
+    log = new_log()
+    client, large = log.client(), bytes(10_000)
+    table = client.open("m", "map")
+    client.do(table, "set", "k", large)
+    client.do(table, "replace", "k", b"y", ttl_ms, large)
+    (kept,) = log.mux._changes.ledger.restated.values()
+    assert len(kept) < 100
+    log.restart()
+
+
 class Noisy(Machine):
     type_name = "noisy"
 

@@ -38,6 +38,11 @@ class Weighed(Protocol):
         ...
 
     @property
+    def doubtful_bytes(self) -> int:
+        """So many of these may be dead all the same: only rewriting tells."""
+        ...
+
+    @property
     def total_bytes(self) -> int:
         """Bytes of all entries."""
         ...
@@ -70,8 +75,7 @@ def to_rewrite(
     copied_bytes = 0
     for at in sorted(range(len(files)), key=lambda at: _live_share(files[at])):
         one = files[at]
-        dead_share = LEAST_DEAD_SHARE if lacking_bytes > 0 else config.compaction_dead_share
-        if not _pays(one, dead_share) and at not in stale:
+        if not _pays(one, config, is_disk_low=lacking_bytes > 0) and at not in stale:
             continue
         copy_bytes = _copied(one)
         if copy_bytes > (room_bytes // 2 - copied_bytes if copied_bytes else room_bytes):
@@ -83,9 +87,11 @@ def to_rewrite(
     return more if sum(_copied(files[at]) for at in more) <= room_bytes // 2 else chosen
 
 
-def _pays(one: Weighed, dead_share: float) -> bool:
+def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
     """Say whether so much of a file is dead that it is worth copying the rest."""
-    return one.live_bytes <= (1.0 - dead_share) * one.total_bytes
+    if is_disk_low:
+        return one.live_bytes - one.doubtful_bytes <= (1.0 - LEAST_DEAD_SHARE) * one.total_bytes
+    return one.live_bytes <= (1.0 - config.compaction_dead_share) * one.total_bytes
 
 
 def _with_small_runs(files: Sequence[Weighed], config: StorageConfig, chosen: Set[int]) -> set[int]:

@@ -69,6 +69,12 @@ class ItemsFile:
         """Bytes of the file."""
         return self.entry.end
 
+    @property
+    def doubtful_bytes(self) -> int:
+        """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
+        lost = (at for at, mask in self.parts.items() if mask.count(1) < self.written[at])
+        return sum(map(self._live_bytes_of, lost))
+
     def copy(self) -> ItemsFile:
         """Return one whose liveness may be changed without changing this."""
         return attrs.evolve(

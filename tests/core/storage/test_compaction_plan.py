@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Sequence
+from unittest import mock
 
 import attrs
 import pytest
@@ -10,6 +12,8 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.space_shortage import CLEAR_FACTOR
 from folkmoot.core.storage.compaction_plan import LEAST_DEAD_SHARE, to_rewrite
+from folkmoot.core.storage.snapshot_blocks import ItemsBlock
+from folkmoot.core.storage.stored_snapshot import ItemsFile
 
 CONFIG = StorageConfig()
 FILE_BYTES = CONFIG.segment_bytes
@@ -19,6 +23,7 @@ FILE_BYTES = CONFIG.segment_bytes
 class File:
     live_bytes: int
     total_bytes: int = FILE_BYTES
+    doubtful_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -115,3 +120,13 @@ def test_small_neighbours_become_one_where_there_is_room() -> None:
     assert plan(files, merges=True) == {2, 3, 4, 5, 7, 8, 9}
     assert plan(files) == set()
     assert plan(files, CONFIG.log_room_bytes + 1_000_000, merges=True) == set()
+
+
+def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed() -> None:
+    """Reproduces a disk that stayed full of deleted documents, each set with 49 small keys."""
+    one, ones = ItemsFile(mock.Mock(end=1000)), array("Q", [1])
+    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(1000)], {0: b"\1" * 50}))
+    assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
+    one.supersede(1, 0)
+    assert to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False) == {0}
+    assert not to_rewrite([one], CONFIG, 1 << 40, 0, merges=False), "not worth it with room"
