@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
 import attrs
-from anyio import CancelScope
 from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import (
@@ -42,7 +41,7 @@ from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
 from folkmoot.core.types import ConnectionState, Consistency, integer
 from folkmoot.core.wakeup import Waiter
 from folkmoot.primitives._subscriptions import EVERYTHING
-from folkmoot.primitives._watch import unsubscribe
+from folkmoot.primitives._watch import Asking, unsubscribe
 from folkmoot.primitives.topic_machine import TopicMachine
 
 if TYPE_CHECKING:
@@ -104,7 +103,7 @@ class Subscription(Generic[M]):
         self._since = 0
         self._end: FolkmootError | None = None
         self._waiter: Waiter[None] | None = None
-        self._asking: CancelScope | None = None
+        self._asking = Asking()
 
     @property
     def position(self) -> int:
@@ -155,8 +154,7 @@ class Subscription(Generic[M]):
         others = _OPEN[self._resource]
         others.discard(self)
         unsubscribe(self._resource, EVERYTHING, self._end, lambda: not others)
-        if self._asking is not None:
-            self._asking.cancel()  # the cluster may not answer for hours
+        self._asking.close()
         self._wake()
 
     def restart(self, since: int) -> None:
@@ -190,7 +188,7 @@ class Subscription(Generic[M]):
             if self._is_cut or self._is_behind:
                 if self._end is not None:
                     raise self._end  # what is buffered lies behind a hole
-                with CancelScope() as self._asking:
+                with self._asking.until_closed():
                     gap = await self._catch_up()
                     if gap is not None:
                         return gap

@@ -31,8 +31,8 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
@@ -172,6 +172,26 @@ class StateSource(Generic[C_co]):
         )
         backlog.take_until(index)
         return Resync(self._read(answer), index)
+
+
+class Asking:
+    """Where a reader waits for the cluster, which may not answer for hours."""
+
+    _scope: CancelScope | None = None
+
+    @contextmanager
+    def until_closed(self) -> Iterator[None]:
+        """Run a block that `close` leaves."""
+        with CancelScope() as self._scope:
+            try:
+                yield
+            finally:
+                self._scope = None
+
+    def close(self) -> None:
+        """End the block, if one runs."""
+        if self._scope is not None:
+            self._scope.cancel()
 
 
 class _Cut(Exception):
@@ -314,7 +334,7 @@ class Watch(Generic[C]):
         self._is_reading = False
         self._is_subscribed = False
         self._backlog: WatchBacklog | None = None
-        self._asking: CancelScope | None = None
+        self._asking = Asking()
 
     async def __aenter__(self) -> Self:
         if self._number:
@@ -349,8 +369,7 @@ class Watch(Generic[C]):
         self._is_open = False
         self._forget()
         self._feed.leave(self._number, self._resource, self._end)
-        if self._asking is not None:
-            self._asking.cancel()  # the cluster may not answer for hours
+        self._asking.close()
 
     @property
     def _is_asking(self) -> bool:
@@ -393,7 +412,7 @@ class Watch(Generic[C]):
             if self._end is not None:
                 raise self._end
             if self._is_cut or self._backlog is not None:
-                with CancelScope() as self._asking:
+                with self._asking.until_closed():
                     self._first = await self._read_state()
                 continue  # it may have been closed meanwhile
             self._resource.client.check_process()

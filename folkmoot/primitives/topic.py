@@ -48,7 +48,7 @@ from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._subscription import BUFFER_MESSAGES, Gap, Subscription
 from folkmoot.primitives._values import Codec, CodecName, Values
-from folkmoot.primitives._watch import Resync
+from folkmoot.primitives._watch import Asking, Resync
 from folkmoot.primitives.topic_machine import TopicMachine
 
 if TYPE_CHECKING:
@@ -348,7 +348,7 @@ class Consumer(Generic[V]):
         self._reader = reader
         self._auto_ack = auto_ack
         self._holding: Holding | None = None
-        self._claiming: anyio.CancelScope | None = None
+        self._asking = Asking()
         self._is_left = False
         self._was_there = False
         """The cursor has existed: if it does not after a lost session, it was deleted."""
@@ -368,7 +368,9 @@ class Consumer(Generic[V]):
         return self._held().fence
 
     async def __aenter__(self) -> Self:
-        await self._claim()
+        await self._claim_unless_left()
+        if self._is_left:
+            raise ClosedError(f"{self!r} was closed while it waited for the cursor")
         try:
             await self._reader.__aenter__()
         except BaseException:
@@ -399,8 +401,7 @@ class Consumer(Generic[V]):
         while not self._is_left:
             holding = self._held()
             if holding.end_now() is not None:
-                with anyio.CancelScope() as self._claiming:
-                    await self._claim()
+                await self._claim_unless_left()
                 continue
             with anyio.CancelScope() as holding.body:
                 item = await self._reader.__anext__()
@@ -427,6 +428,13 @@ class Consumer(Generic[V]):
         if self._holding is None:
             raise UsageError(f"{self!r} is not entered: use `async with ... as messages`")
         return self._holding
+
+    async def _claim_unless_left(self) -> None:
+        """Become the consumer, unless another task closes this meanwhile."""
+        with self._asking.until_closed():
+            await self._claim()
+        if self._is_left:
+            await self._leave()  # the grant may have come in the same turn
 
     async def _claim(self) -> None:
         """Become the consumer, and go on from what was acknowledged."""
@@ -496,12 +504,10 @@ class Consumer(Generic[V]):
             self._acknowledged = self._done
 
     async def _leave(self) -> None:
-        holding = self._held()
-        self._is_left = True
+        holding, self._is_left = self._holding, True
         self._reader.close()
-        if self._claiming is not None:
-            self._claiming.cancel()  # or it would be given the cursor later, and keep it
-        if holding.counts:
+        self._asking.close()
+        if holding is not None and holding.counts:
             with suppress(FolkmootError):
                 self._send_acknowledgement()
             await holding.give_back()

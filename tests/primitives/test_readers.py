@@ -46,7 +46,7 @@ def test_a_watch_that_is_polled_gets_a_state_that_takes_many_reads(seed: int) ->
             for step in range(200):
                 if step % 40 == 0:
                     await anyio.sleep(0.5)  # falls behind
-                with anyio.move_on_after(random.uniform(0, 0.04)):
+                with anyio.move_on_after(random.uniform(0, 0.02)):
                     change: Any = await anext(changes)
                     is_resync = isinstance(change, folkmoot.Resync)
                     mirror = change.snapshot if is_resync else {**mirror, change.key: change.value}
@@ -84,6 +84,70 @@ def test_a_watch_that_falls_behind_does_not_subscribe_again(
     run(program)
 
 
+def test_a_subscribe_that_was_refused_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object) -> None:
+        raise StorageFull("no command is taken")
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with a.map("m").watch() as changes:
+            await changes._resource.command("unsubscribe", "prefix", "")
+            changes.cut(is_unsubscribed=True)
+            with monkeypatch.context() as patch:
+                patch.setattr(type(changes._resource), "command", refuse)
+                with pytest.raises(StorageFull):
+                    await anext(changes)
+            assert isinstance(await anext(changes), folkmoot.Resync)
+            revision = await b.map("m").set("k", 1)
+            with anyio.fail_after(1):
+                assert (await anext(changes)).revision == revision
+
+    run(program)
+
+
+def test_a_cursor_that_is_closed_as_it_is_granted_is_given_back() -> None:
+    """The lock and the cursor are granted by one entry: that which ends the other session."""
+
+    async def app(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            lock = cluster.lock("l")
+            await (await lock.acquire()).release()
+            async with cluster.topic("t").cursor("c") as messages:
+                reading = asyncio.ensure_future(anext(messages, None))
+                simulation.partition("app", seconds=20)
+                await anyio.sleep(30)
+                await lock.acquire()
+            await reading
+            with anyio.fail_after(5):
+                async with cluster.topic("t").cursor("c"):
+                    pass
+
+    async def other() -> None:
+        await anyio.sleep(3)
+        async with folkmoot.open() as cluster:
+            await cluster.lock("l").acquire()
+            await cluster.topic("t").cursor("c").__aenter__()
+            await anyio.sleep(25)
+
+    async def main(simulation: Simulation) -> None:
+        simulation.start(other, name="other")
+        await simulation.start(app, simulation, name="app")
+
+    simulate(main, seed=1)
+
+
+def test_a_cursor_that_is_closed_while_it_stands_by_waits_no_more() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with b.topic("t").cursor("c"):
+            waiting = a.topic("t").cursor("c")
+            entering = asyncio.create_task(waiting.__aenter__())
+            await anyio.sleep(1)
+            await waiting.__aexit__()
+            with anyio.fail_after(1), pytest.raises(folkmoot.ClosedError):
+                await entering
+
+    run(program)
+
+
 READERS: dict[str, Callable[[folkmoot.Cluster], Any]] = {
     "watch": lambda cluster: cluster.map("m").watch(),
     "subscription": lambda cluster: cluster.topic("t").subscribe(),
@@ -110,6 +174,7 @@ def test_a_reader_that_another_closes_ends_at_once(kind: str, outage_s: int) -> 
                 await anyio.sleep(outage_s + 1)
             with anyio.fail_after(0.1):
                 await reading
+                await read(reader)
             with anyio.fail_after(30):
                 async with cluster.topic("t").cursor("c"):
                     pass  # nobody has kept it

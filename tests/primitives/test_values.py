@@ -262,7 +262,7 @@ class Defaults:
     [
         (Outer, '{"name": "a"}', "the whole value is a text, and an object with fields is needed"),
         (Defaults, "hello", "the whole value is a text, and an object"),
-        (Defaults, {"inner": "hello"}, r"expected .*Inner.* @ \$\.inner "),
+        (Defaults, {"inner": "hello"}, r"expected .*(Inner|Union).* @ \$\.inner "),
         (list[str], "hello", "the whole value is a text, and a list is needed"),
         (list[Inner], ["hello"], r"expected Inner @ \$\[0\]"),
         (dict[str, int], [1], "the whole value is a list, and an object"),

@@ -51,11 +51,13 @@ class StateChanges:
     def __init__(self, observers: dict[StateChanges, None], is_over: Callable[[], bool]) -> None:
         self._observers = observers
         self._is_over = is_over
+        self._was_entered = False
         self._changes: deque[StateChange] = deque(maxlen=STATES_MAX)
         self._waiter: Waiter[None] | None = None
 
     async def __aenter__(self) -> Self:
         self._observers[self] = None
+        self._was_entered = True
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
@@ -71,7 +73,7 @@ class StateChanges:
         return self
 
     async def __anext__(self) -> StateChange:
-        if self not in self._observers:
+        if not self._was_entered:
             raise UsageError("states() is observed inside `async with`")
         while not self._changes:
             if self._is_over() or self not in self._observers:

@@ -83,7 +83,10 @@ class ResourceListener(Protocol):
     """
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """A machine published this to our session. Each event comes once, in log order."""
+        """A machine published this to our session. Each event comes once, in log order.
+
+        A "resync" that comes from a hand-over, and from no entry, has the index 0.
+        """
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
         """The client changed its state.

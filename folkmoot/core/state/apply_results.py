@@ -126,8 +126,9 @@ class Flooded(TraceEvent):
 
     def __str__(self) -> str:
         return (
-            f"{self.resource} had more events at once than can be sent: its {self.sessions} "
-            "sessions are told to read it anew. Change less at a time, or watch less of it"
+            f"one batch of commands had more events than can be sent; those of {self.resource} "
+            f"were the first to be left out, and its {self.sessions} sessions are told to read it "
+            "anew. Change less at a time, or watch less"
         )
 
 
@@ -147,6 +148,6 @@ class Applied:
     found: list[Found] = attrs.field(factory=list)
     audited: list[Audited] = attrs.field(factory=list)
     flooded: Flooded | None = None
-    """The first such resource: the others only came behind it."""
+    """Of the first resource whose events were left out."""
     resyncs: int = 0
     """How often a session was told that it has missed events of a resource."""

@@ -654,9 +654,7 @@ class EntryContext(ReadContext):
             raise UsageError("retain() by a machine whose retention is STATE")
         most = FIRST_ITEMS_MAX if self.is_first_release else ITEMS_MAX
         if type(count) is not int or not 1 <= count <= most:
-            raise UsageError(
-                f"retain({count!r}): an entry owns 1 to {ITEMS_MAX} items, or says nothing"
-            )
+            raise UsageError(f"retain({count!r}): an entry owns 1 to {most} items, or says nothing")
         index = self.retained = self.index
         if count == 1:
             self._retained_items.append(index)

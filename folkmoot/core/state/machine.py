@@ -46,7 +46,7 @@ import dis
 import enum
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from types import FunctionType
 from typing import Any, ClassVar, Protocol, Self, TypeVar
 
@@ -337,7 +337,7 @@ class Machine:
     action: ClassVar[Action] = "write"
     """The right that its commands need, but for those that are marked by `needs`."""
     folkmoot_actions: ClassVar[Mapping[str, str]] = {}
-    """The right that each operation needs, by name. (Users' machines have `actions`.)"""
+    """The right that each operation needs, by name. Named so that no user's name collides."""
     commands: Mapping[str, Operation] = {}
     """By name, like `queries`. A resource's machine has both as its cluster's limits make them."""
     queries: Mapping[str, Operation] = {}
@@ -568,12 +568,13 @@ class Registry:
         return cls(machines)
 
 
-_HOOKS = {
-    name: hook
-    for name, hook in vars(Machine).items()
-    if name[0] != "_" and isinstance(hook, FunctionType | property | classmethod)
-}
-"""What servers call or read."""
+_CALLED = ("session_ended", "on_deadline", "cut_subscriptions", "holds_grant", "idle", "trim")
+_NEW_NAMES = frozenset(
+    {"count_claims", "draft", "events_of", "hand_over", "has_claim", "held_up", "is_before"}
+    | {"keeps_open", "owned_by", "session_offered", "watches_of"}
+    | {"snapshot_bytes", "stays_until", "stored_bytes"}
+)
+"""Methods and properties that `Machine` did not have in 0.1.0: users' classes may have these."""
 _NEEDED = {
     Retention.STATE: ("snapshot", "restore"),
     Retention.ENTRIES: ("snapshot", "restore_item"),
@@ -589,11 +590,12 @@ def _check_names(kind: type[Machine]) -> None:
 
     Here the server does not start. Found out while entries are applied, it breaks the resource.
     """
-    assigned = {name for base in kind.__mro__ for name in _assigned_by(base.__init__)}  # type: ignore[misc]
-    for name, hook in _HOOKS.items():
-        own = inspect.getattr_static(kind, name)
+    methods = [one for base in kind.__mro__ for one in vars(base).values()]
+    assigned = _NEW_NAMES.intersection(chain.from_iterable(map(_assigned_by, methods)))
+    for name in (*_CALLED, *sorted(_NEW_NAMES)):
+        own, hook = inspect.getattr_static(kind, name), vars(Machine)[name]
         if own is hook:
-            fault = "is assigned in __init__" if name in assigned else ""
+            fault = "is assigned to" if name in assigned else ""
         elif hasattr(own, "folkmoot_operation"):
             fault = f"is a {own.folkmoot_operation}"
         elif isinstance(hook, property):
@@ -609,11 +611,11 @@ def _check_names(kind: type[Machine]) -> None:
 
 
 def _assigned_by(function: object) -> set[str]:
-    """Return the attributes that a method sets on `self`."""
-    function = inspect.unwrap(function) if callable(function) else None
-    if not isinstance(function, FunctionType) or not function.__code__.co_argcount:
+    """Return the attributes that a method sets on `self`, if one of the new names may be such."""
+    code = function.__code__ if isinstance(function, FunctionType) else None
+    if code is None or not code.co_argcount or _NEW_NAMES.isdisjoint(code.co_names):
         return set()
-    itself, steps = function.__code__.co_varnames[0], pairwise(dis.get_instructions(function))
+    itself, steps = code.co_varnames[0], pairwise(dis.get_instructions(code))
     return {
         store.argval
         for load, store in steps

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import signal
+import warnings
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -29,7 +30,9 @@ HANGS_AFTER_S = 10
 def in_child(act: Callable[[], Any]) -> str:
     """What `act` comes to in a fork of this process."""
     reader, writer = os.pipe()
-    pid = os.fork()
+    with warnings.catch_warnings():  # from 3.12 on, of a fork beside threads: what is tested here
+        warnings.simplefilter("ignore", DeprecationWarning)
+        pid = os.fork()
     if pid == 0:
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.alarm(HANGS_AFTER_S)

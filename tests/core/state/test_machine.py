@@ -204,14 +204,20 @@ def test_a_name_that_servers_use_is_not_for_something_else() -> None:
     def draft(self: Any, context: Context) -> None: ...
 
     for members, text in (
-        ({"__init__": init}, "Old.stored_bytes is assigned in __init__"),
-        ({"__init__": init_by_variable}, "Old.owned_by is assigned in __init__"),
+        ({"__init__": init}, "Old.stored_bytes is assigned to"),
+        ({"_reset": init_by_variable}, "Old.owned_by is assigned to"),
         ({"draft": command(draft)}, "Old.draft is a command"),
         ({"stays_until": lambda self: 0}, "Old.stays_until is a method"),
     ):
         with pytest.raises(UsageError, match=text):
             Registry.of([type("Old", (Base,), members)])
-    kind: Any = type("Old", (Base,), {"__init__": init, "stored_bytes": 0, "actions": ("a", "b")})
+
+    def harmless(self: Any, config: Any) -> None:
+        self.stored_bytes = self.remainder = config.draft = 0
+
+    kind: Any = type(
+        "Old", (Base,), {"__init__": harmless, "stored_bytes": 0, "actions": ("a", "b")}
+    )
     Registry.of([kind])
     assert kind.actions == ("a", "b")
 
