@@ -569,6 +569,7 @@ class Registry:
 
 
 _CALLED = ("session_ended", "on_deadline", "cut_subscriptions", "holds_grant", "idle", "trim")
+_SAVING = ("snapshot", "restore", "restore_item", "remainder", "restore_remainder")
 _NEW_NAMES = frozenset(
     {"count_claims", "draft", "events_of", "hand_over", "has_claim", "held_up", "is_before"}
     | {"keeps_open", "owned_by", "session_offered", "watches_of"}
@@ -592,7 +593,7 @@ def _check_names(kind: type[Machine]) -> None:
     """
     methods = [one for base in kind.__mro__ for one in vars(base).values()]
     assigned = _NEW_NAMES.intersection(chain.from_iterable(map(_assigned_by, methods)))
-    for name in (*_CALLED, *sorted(_NEW_NAMES)):
+    for name in (*_CALLED, *_SAVING, *sorted(_NEW_NAMES)):
         own, hook = inspect.getattr_static(kind, name), vars(Machine)[name]
         if own is hook:
             fault = "is assigned to" if name in assigned else ""
@@ -612,6 +613,8 @@ def _check_names(kind: type[Machine]) -> None:
 
 def _assigned_by(function: object) -> set[str]:
     """Return the attributes that a method sets on `self`, if one of the new names may be such."""
+    if isinstance(function, FunctionType):
+        function = inspect.unwrap(function)
     code = function.__code__ if isinstance(function, FunctionType) else None
     if code is None or not code.co_argcount or _NEW_NAMES.isdisjoint(code.co_names):
         return set()

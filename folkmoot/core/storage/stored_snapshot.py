@@ -36,6 +36,8 @@ from folkmoot.core.storage.snapshot_file import (
 )
 from folkmoot.transport.codec import pack, unpack
 
+_SMALL_ITEM_BYTES = 256
+
 
 @attrs.define(eq=False)
 class ItemsFile:
@@ -58,6 +60,8 @@ class ItemsFile:
     total_bytes: int = 0
     live_count: int = 0
     live_bytes: int = 0
+    doubtful_bytes: int = 0
+    """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
 
     @property
     def name(self) -> str:
@@ -68,12 +72,6 @@ class ItemsFile:
     def size_bytes(self) -> int:
         """Bytes of the file."""
         return self.entry.end
-
-    @property
-    def doubtful_bytes(self) -> int:
-        """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
-        lost = (at for at, mask in self.parts.items() if mask.count(1) < self.written[at])
-        return sum(map(self._live_bytes_of, lost))
 
     def copy(self) -> ItemsFile:
         """Return one whose liveness may be changed without changing this."""
@@ -134,8 +132,10 @@ class ItemsFile:
             left = mask[:ordinal] + b"\0" + mask[ordinal + 1 :]
             if b"\1" in left:  # a search at the speed of memory; `any` is none
                 before = self._live_bytes_of(position)
+                self.doubtful_bytes -= self._doubtful_of(position)
                 self.parts[position] = left
                 self.live_bytes -= before - self._live_bytes_of(position)
+                self.doubtful_bytes += self._doubtful_of(position)
                 return True
         self.kill(position)
         return True
@@ -147,6 +147,7 @@ class ItemsFile:
         self.live_count -= 1
         self.alive[position] = 0
         if position in self.parts:
+            self.doubtful_bytes -= self._doubtful_of(position)
             del self.parts[position], self.written[position]
 
     def _live_bytes_of(self, position: int) -> int:
@@ -154,6 +155,14 @@ class ItemsFile:
         mask = self.parts.get(position)
         size_bytes = self.sizes[position]
         return size_bytes if mask is None else size_bytes * mask.count(1) // self.written[position]
+
+    def _doubtful_of(self, position: int) -> int:
+        """Return an entry's part in `doubtful_bytes`. Small items are not worth a doubt."""
+        size_bytes, written = self.sizes[position], self.written[position]
+        if size_bytes <= _SMALL_ITEM_BYTES * written:
+            return 0
+        count = self.parts.get(position, b"").count(1)
+        return size_bytes * count // written if count < written else 0
 
     def take(self, block: ItemsBlock) -> None:
         """Take the columns of the next block that was read, of which it is known what lives."""
@@ -169,6 +178,7 @@ class ItemsFile:
             if alive[at]:
                 self.written[position + at] = mask.count(1)
                 self.live_bytes -= sizes[at] - self._live_bytes_of(position + at)
+                self.doubtful_bytes += self._doubtful_of(position + at)
 
     def liveness(self) -> bytes:
         """Encode what lives, for the state file."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
+from functools import wraps
 from typing import Annotated, Any, cast
 
 import pytest
@@ -207,6 +208,8 @@ def test_a_name_that_servers_use_is_not_for_something_else() -> None:
         ({"__init__": init}, "Old.stored_bytes is assigned to"),
         ({"_reset": init_by_variable}, "Old.owned_by is assigned to"),
         ({"draft": command(draft)}, "Old.draft is a command"),
+        ({"restore": command(draft)}, "Old.restore is a command"),
+        ({"__init__": wraps(init)(lambda *args: None)}, "Old.stored_bytes is assigned to"),
         ({"stays_until": lambda self: 0}, "Old.stays_until is a method"),
     ):
         with pytest.raises(UsageError, match=text):

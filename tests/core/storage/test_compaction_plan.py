@@ -124,9 +124,20 @@ def test_small_neighbours_become_one_where_there_is_room() -> None:
 
 def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed() -> None:
     """Reproduces a disk that stayed full of deleted documents, each set with 49 small keys."""
-    one, ones = ItemsFile(mock.Mock(end=1000)), array("Q", [1])
-    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(1000)], {0: b"\1" * 50}))
+    one, ones = ItemsFile(mock.Mock(end=100_000)), array("Q", [1])
+    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(100_000)], {0: b"\1" * 50}))
     assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
     one.supersede(1, 0)
     assert to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False) == {0}
     assert not to_rewrite([one], CONFIG, 1 << 40, 0, merges=False), "not worth it with room"
+    for ordinal in range(1, 50):
+        assert one.doubtful_bytes == one.live_bytes
+        one.supersede(1, ordinal)
+    assert one.doubtful_bytes == 0
+
+
+def test_no_file_is_rewritten_for_one_of_many_small_items() -> None:
+    one, ones = ItemsFile(mock.Mock(end=5000)), array("Q", [1])
+    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(5000)], {0: b"\1" * 50}))
+    one.supersede(1, 0)
+    assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
