@@ -184,7 +184,7 @@ def log_kept_for_a_dead_member(self: LeaderState, now: float) -> int | None:
 
 
 @plants(compaction_plan, "_pays")
-def dead_weight_is_never_dropped(one: compaction_plan.Weighed, dead_share: float) -> bool:
+def dead_weight_is_never_dropped(*args: object, is_disk_low: bool) -> bool:
     """The snapshot grows with every write, whatever lives."""
     return False
 

@@ -437,8 +437,9 @@ async def test_states_end_when_the_client_is_closed() -> None:
         changes = await client.states().__aenter__()
     assert [change.state async for change in changes] == [ConnectionState.CLOSED]
     await changes.__aexit__()
+    assert await anext(changes, None) is None, "it is exhausted, as other readers are"
     with pytest.raises(UsageError, match="async with"):
-        await anext(changes)
+        await anext(client.states())
 
 
 async def test_a_guard_hears_once_that_the_session_was_lost() -> None:
