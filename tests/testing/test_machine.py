@@ -242,6 +242,33 @@ class Owning(Remembering):
         return bool(self.last)
 
 
+class Telling(Remembering):
+    @kit.query
+    def which(self, context: kit.QueryContext) -> str:
+        return self.last
+
+
+class Cutting(Shelf):
+    def cut_subscriptions(self, context: kit.Context, session: int) -> bool:
+        raise ZeroDivisionError
+
+
+def test_queries_without_arguments_and_cuts_are_tried_unasked() -> None:
+    with pytest.raises(AssertionError, match=r"restored, which\(\) answers"):
+        check_machine(Telling, operations)
+    with pytest.raises(ZeroDivisionError):
+        check_machine(Cutting, operations)
+
+
+@pytest.mark.parametrize(
+    "hook", ["owned_by", "watches_of", "has_claim", "holds_grant", "count_claims"]
+)
+def test_what_servers_ask_is_compared(hook: str) -> None:
+    kind = type("Asked", (Remembering,), {hook: lambda self, *_: bool(self.last)})
+    with pytest.raises(AssertionError, match=f"restored, {hook} answers"):
+        check_machine(kind, operations)
+
+
 def test_what_a_restore_loses_is_found_where_only_a_question_shows_it() -> None:
     def asking(random: Random, number: int) -> list[tuple[str, list[Any]]]:
         return [*operations(random, number), ("was_last", [random.choice("abc")])]

@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.identity import NO_CLUSTER
 from folkmoot.core.server.replay import Replay
 from folkmoot.core.snapshot.bootstrap import Bootstrap, check_peer_limits
@@ -98,6 +98,9 @@ def test_a_limit_that_0_1_0_kept_as_a_float_is_read() -> None:
     kept: Any = {"sessions_max": 1e4}
     found = Bootstrap.decode(attrs.evolve(begun, limits=kept).encode())
     assert repr(found.limits) == "{'sessions_max': 10000}"
+    kept["sessions_max"] = 1.5
+    with pytest.raises(StorageCorrupt):
+        Bootstrap.decode(attrs.evolve(begun, limits=kept).encode())
 
 
 def test_what_is_documented_as_replicated_is_what_members_compare() -> None:

@@ -141,3 +141,14 @@ def test_no_file_is_rewritten_for_one_of_many_small_items() -> None:
     one.add(ItemsBlock(ones, [0], ones, ones, [bytes(5000)], {0: b"\1" * 50}))
     one.supersede(1, 0)
     assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
+
+
+def test_the_doubt_is_there_after_a_restart() -> None:
+    ones = array("Q", [1])
+    block = ItemsBlock(ones, [0], ones, ones, [bytes(100_000)], {0: b"\1" * 50})
+    before, after = (ItemsFile(mock.Mock(end=100_000)) for _ in range(2))
+    before.add(block)
+    before.supersede(1, 0)
+    after.restore_liveness(before.liveness())
+    after.take(block)
+    assert after.doubtful_bytes == before.doubtful_bytes > 0
