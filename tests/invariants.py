@@ -647,6 +647,7 @@ def _(it: ItemsFile) -> None:
     assert all(it.alive[position] and 1 in mask for position, mask in it.parts.items())
     alive = [position for position in range(len(it.alive)) if it.alive[position]]
     assert it.live_bytes == sum(map(it._live_bytes_of, alive))
+    assert it.dead_bytes == it.total_bytes - sum(it.sizes[position] for position in alive)
     assert it.doubtful_bytes == sum(map(it._doubtful_of, it.parts))
 
 

@@ -101,6 +101,7 @@ class Housekeeping:
         self._compacted: Then = lambda _: None
         self._pace = Pace(config, 0)
         self._step_at = 0.0
+        self._has_lacked_room = False
         self._thread = threading.Thread(target=self._run, name="folkmoot-housekeeping", daemon=True)
         self._has_begun = not in_memory
         if self._has_begun:
@@ -209,7 +210,12 @@ class Housekeeping:
                     self._step_at = time.monotonic() + pause_s
                     return
             self._install()
-        except StorageFull:
+        except StorageFull as error:
+            if not self._has_lacked_room:  # it is tried again and again
+                log.warning(
+                    "a compaction was given up, so the log grows: %s. Free some room", error
+                )
+            self._has_lacked_room = True
             self._give_up()
 
     def _check_room(self) -> None:
@@ -228,7 +234,7 @@ class Housekeeping:
                 "an item twice, or one that it never retained",
                 self._compaction.unfounded,
             )
-        self._compaction = None
+        self._compaction, self._has_lacked_room = None, False
         self._frozen.clear()
         self._store.sweep()
         self._finish(self._compacted, self._store.snapshot.state_bytes)

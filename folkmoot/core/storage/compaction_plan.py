@@ -52,6 +52,11 @@ class Weighed(Protocol):
         """Bytes of the file."""
         ...
 
+    @property
+    def copy_bytes(self) -> int:
+        """The most that it takes once it is rewritten. A plan that does not fit fails for ever."""
+        ...
+
 
 def to_rewrite(
     files: Sequence[Weighed],
@@ -77,14 +82,14 @@ def to_rewrite(
         one = files[at]
         if not _pays(one, config, is_disk_low=lacking_bytes > 0) and at not in stale:
             continue
-        copy_bytes = _copied(one)
+        copy_bytes = one.copy_bytes
         if copy_bytes > (room_bytes // 2 - copied_bytes if copied_bytes else room_bytes):
             continue
         chosen.add(at)
         copied_bytes += copy_bytes
         lacking_bytes -= one.size_bytes - copy_bytes
     more = _with_small_runs(files, config, chosen) if merges else chosen
-    return more if sum(_copied(files[at]) for at in more) <= room_bytes // 2 else chosen
+    return more if sum(files[at].copy_bytes for at in more) <= room_bytes // 2 else chosen
 
 
 def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
@@ -106,11 +111,6 @@ def _with_small_runs(files: Sequence[Weighed], config: StorageConfig, chosen: Se
     if len(run) >= _SMALL_RUN - 1:  # the log's part comes behind it
         plan.update(run)
     return plan
-
-
-def _copied(one: Weighed) -> int:
-    """Return about how many bytes a file has once it is rewritten."""
-    return int(one.size_bytes * _live_share(one))
 
 
 def _live_share(one: Weighed) -> float:

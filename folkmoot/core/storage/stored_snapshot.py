@@ -36,8 +36,6 @@ from folkmoot.core.storage.snapshot_file import (
 )
 from folkmoot.transport.codec import pack, unpack
 
-_SMALL_ITEM_BYTES = 256
-
 
 @attrs.define(eq=False)
 class ItemsFile:
@@ -62,6 +60,8 @@ class ItemsFile:
     live_bytes: int = 0
     doubtful_bytes: int = 0
     """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
+    dead_bytes: int = 0
+    """Of the entries of which nothing lives."""
 
     @property
     def name(self) -> str:
@@ -72,6 +72,14 @@ class ItemsFile:
     def size_bytes(self) -> int:
         """Bytes of the file."""
         return self.entry.end
+
+    @property
+    def copy_bytes(self) -> int:
+        """What it takes at most once it is rewritten: the items lost may also be the smallest."""
+        if not self.live_count:
+            return 0
+        dead_count = len(self.indexes) - self.live_count
+        return self.size_bytes - self.dead_bytes - ENTRY_BYTES * dead_count
 
     def copy(self) -> ItemsFile:
         """Return one whose liveness may be changed without changing this."""
@@ -117,6 +125,7 @@ class ItemsFile:
             dead_bytes += sizes[position]
             dead_count += 1
         self.live_bytes -= dead_bytes
+        self.dead_bytes += dead_bytes
         self.live_count -= dead_count
         return unfounded
 
@@ -144,6 +153,7 @@ class ItemsFile:
         """Note that an entry owns nothing any more."""
         assert self.alive[position], f"entry {self.indexes[position]} died twice"
         self.live_bytes -= self._live_bytes_of(position)
+        self.dead_bytes += self.sizes[position]
         self.live_count -= 1
         self.alive[position] = 0
         if position in self.parts:
@@ -157,12 +167,9 @@ class ItemsFile:
         return size_bytes if mask is None else size_bytes * mask.count(1) // self.written[position]
 
     def _doubtful_of(self, position: int) -> int:
-        """Return an entry's part in `doubtful_bytes`. Small items are not worth a doubt."""
-        size_bytes, written = self.sizes[position], self.written[position]
-        if size_bytes <= _SMALL_ITEM_BYTES * written:
-            return 0
-        count = self.parts.get(position, b"").count(1)
-        return size_bytes * count // written if count < written else 0
+        """Return an entry's part in `doubtful_bytes`."""
+        count, written = self.parts.get(position, b"").count(1), self.written[position]
+        return self.sizes[position] * count // written if count < written else 0
 
     def take(self, block: ItemsBlock) -> None:
         """Take the columns of the next block that was read, of which it is known what lives."""
@@ -173,7 +180,9 @@ class ItemsFile:
         self.sizes.extend(sizes)
         self.total_bytes += sum(sizes)
         self.live_count += sum(alive)
-        self.live_bytes += sum(compress(sizes, alive))
+        whole_bytes = sum(compress(sizes, alive))
+        self.live_bytes += whole_bytes
+        self.dead_bytes += sum(sizes) - whole_bytes
         for at, mask in block.parts.items():
             if alive[at]:
                 self.written[position + at] = mask.count(1)

@@ -242,6 +242,15 @@ def test_a_full_disk_ends_a_compaction_and_keeps_what_was_frozen(bench: Bench) -
     bench.check()
 
 
+def test_compactions_that_lack_room_are_logged_once_until_one_succeeds(
+    bench: Bench, caplog: pytest.LogCaptureFixture
+) -> None:
+    for number, (is_full, logged) in enumerate([(True, 1), (True, 1), (False, 1), (True, 2)], 1):
+        bench.compact(30, failing=("create", StorageFull("no room")) if is_full else None)
+        bench.until(number)
+        assert caplog.text.count("a compaction was given up, so the log grows: no room") == logged
+
+
 def test_the_last_of_a_disk_is_left_to_the_log(bench: Bench) -> None:
     frozen = bench.freeze(60)
     bench.files.capacity_bytes = bench.files._used_bytes() + 2 * CONFIG.segment_bytes - 1

@@ -12,7 +12,7 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.space_shortage import CLEAR_FACTOR
 from folkmoot.core.storage.compaction_plan import LEAST_DEAD_SHARE, to_rewrite
-from folkmoot.core.storage.snapshot_blocks import ItemsBlock
+from folkmoot.core.storage.snapshot_blocks import ENTRY_BYTES, ItemsBlock
 from folkmoot.core.storage.stored_snapshot import ItemsFile
 
 CONFIG = StorageConfig()
@@ -28,6 +28,10 @@ class File:
     @property
     def size_bytes(self) -> int:
         return self.total_bytes
+
+    @property
+    def copy_bytes(self) -> int:
+        return self.live_bytes
 
 
 @attrs.define
@@ -122,10 +126,11 @@ def test_small_neighbours_become_one_where_there_is_room() -> None:
     assert plan(files, CONFIG.log_room_bytes + 1_000_000, merges=True) == set()
 
 
-def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed() -> None:
+@pytest.mark.parametrize("size_bytes", [1000, 100_000])
+def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed(size_bytes: int) -> None:
     """Reproduces a disk that stayed full of deleted documents, each set with 49 small keys."""
-    one, ones = ItemsFile(mock.Mock(end=100_000)), array("Q", [1])
-    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(100_000)], {0: b"\1" * 50}))
+    one, ones = ItemsFile(mock.Mock(end=size_bytes)), array("Q", [1])
+    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(size_bytes)], {0: b"\1" * 50}))
     assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
     one.supersede(1, 0)
     assert to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False) == {0}
@@ -136,11 +141,26 @@ def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed() -> 
     assert one.doubtful_bytes == 0
 
 
-def test_no_file_is_rewritten_for_one_of_many_small_items() -> None:
-    one, ones = ItemsFile(mock.Mock(end=5000)), array("Q", [1])
-    one.add(ItemsBlock(ones, [0], ones, ones, [bytes(5000)], {0: b"\1" * 50}))
-    one.supersede(1, 0)
-    assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
+def test_a_plan_fits_where_the_one_item_that_lives_is_the_large_one() -> None:
+    """Reproduces compactions that filled the disk, were given up, and began again for ever."""
+    files, ones = [ItemsFile(mock.Mock(end=1 << 20)) for _ in range(30)], array("Q", [1])
+    for one in files:
+        one.add(ItemsBlock(ones, [0], ones, ones, [bytes(1 << 20)], {0: b"\1" * 20}))
+        for ordinal in range(1, 20):
+            one.supersede(1, ordinal)
+    free_bytes = CONFIG.log_room_bytes + (20 << 20)
+    assert len(to_rewrite(files, CONFIG, free_bytes, 0, merges=False)) == 10
+
+
+def test_a_copy_needs_room_for_what_stands_around_small_entries() -> None:
+    operations = [bytes(100_000), *[b"x"] * 1000]
+    one = ItemsFile(mock.Mock(end=101_000 + 1001 * ENTRY_BYTES))
+    indexes = array("Q", range(1, 1002))
+    one.add(ItemsBlock(indexes, [0] * 1001, indexes, indexes, operations, {}))
+    one.supersede_all([1])
+    assert one.copy_bytes == 1000 * (1 + ENTRY_BYTES)
+    one.supersede_all(indexes[1:])
+    assert one.copy_bytes == 0
 
 
 def test_the_doubt_is_there_after_a_restart() -> None:
