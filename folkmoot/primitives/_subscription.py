@@ -131,14 +131,17 @@ class Subscription(Generic[M]):
         _OPEN.setdefault(self._resource, WeakSet()).add(self)
         self._resource.listen(self)
         try:
-            await self._begin()
-            if self._wants_retained:  # now: what goes from here on is missed, and told
-                await self._catch_up()
+            with self._asking.until_closed():
+                await self._begin()
+                if self._wants_retained:  # now: what goes from here on is missed, and told
+                    await self._catch_up()
         except BaseException as error:
             if isinstance(error, StorageFull):
                 self._finish(error)  # it was refused, so there is nothing to undo
             self.close()
             raise
+        if not self._is_open:
+            raise ClosedError(f"{self!r} was closed while it was being entered")
         return self
 
     async def __aexit__(self, *error: object) -> None:

@@ -342,16 +342,18 @@ class Watch(Generic[C]):
         self._number = self._feed.join(self, self._resource)
         self._is_open = True
         try:
-            if self._initial:
-                self._first = await self._read_state()
-            else:
-                with suppress(_Cut):
+            with self._asking.until_closed(), suppress(_Cut):
+                if self._initial:
+                    self._first = await self._read_state()
+                else:
                     await self._begin()
         except BaseException as error:
             if isinstance(error, StorageFull) and not self.revision:
                 self.end(error)  # it was refused, so there is nothing to undo
             self.close()
             raise
+        if not self._is_open:
+            raise ClosedError(f"{self!r} was closed while it was being entered")
         return self
 
     async def __aexit__(

@@ -185,6 +185,37 @@ def test_a_reader_that_another_closes_ends_at_once(kind: str, outage_s: int) -> 
     simulate(main, seed=1)
 
 
+ENTERED: dict[str, Callable[[folkmoot.Cluster], Any]] = {
+    "watch": READERS["watch"],
+    "watch with a first state": lambda cluster: cluster.map("m").watch(initial=True),
+    "subscription": READERS["subscription"],
+    "subscription from the start": lambda cluster: cluster.topic("t").subscribe(since=0),
+    "cursor": READERS["cursor"],
+}
+
+
+@pytest.mark.parametrize("kind", ENTERED)
+def test_a_reader_that_is_closed_while_it_is_entered_ends_at_once(kind: str) -> None:
+    async def app(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            await cluster.map("m").set("k", 1)
+            simulation.partition("app", seconds=2)
+            await anyio.sleep(0.1)
+            reader = ENTERED[kind](cluster)
+            entering = asyncio.create_task(reader.__aenter__())
+            await anyio.sleep(0.1)
+            await reader.__aexit__(None, None, None)
+            with anyio.fail_after(0.1), pytest.raises(folkmoot.ClosedError):
+                await entering
+            await anyio.sleep(5)
+            assert (await cluster.topic("t").describe()).subscribers == 0
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(app, simulation, name="app")
+
+    simulate(main, seed=1)
+
+
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("delay_s", [0, 0.03, 0.06, 0.1])
 def test_a_hand_over_tears_no_listing(delay_s: float) -> None:

@@ -78,6 +78,7 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
         session, token = (await read_grants(cluster, part))["holder"]
         assert session == grants["waiters"][0]
         assert token > grants["holder"][1]
+        assert "1970-" not in str(await cluster.explain(f"{part}/lock"))
     await write(cluster, "new")
     return {**expected["data"], "new": await read(cluster, "new")}
 
