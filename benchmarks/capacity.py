@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
+from typing import NamedTuple
 
 import folkmoot
 from benchmarks.processes import cpu_s, rss_mib
@@ -33,6 +34,7 @@ class Trial:
 
     def begin(self) -> None:
         self.cpu_s, self.rss_mib = cpu_s(self.leader.pid), rss_mib(self.leader.pid)
+        self.begun_at = time.monotonic()
 
     async def _client(self) -> folkmoot.Cluster:
         one = folkmoot.open(f"folkmoot://{self.leader.member.client_address}")
@@ -109,8 +111,14 @@ TIME: dict[str, Row] = {
 }
 
 
-async def measure(row: Row, scale: float, *, restarts: bool = False) -> tuple[float, float, float]:
-    """Return bytes and processor seconds for each thing, and the seconds of a start with all."""
+class Measured(NamedTuple):
+    each_bytes: float
+    each_cpu_s: float
+    per_s: float
+    restart_s: float
+
+
+async def measure(row: Row, scale: float, *, restarts: bool = False) -> Measured:
     make, count = row[0], int(row[1] * scale)
     with local_cluster(port=0) as cluster:
         cluster.start()
@@ -119,13 +127,14 @@ async def measure(row: Row, scale: float, *, restarts: bool = False) -> tuple[fl
             await make(trial, count)
             grown = (rss_mib(trial.leader.pid) - trial.rss_mib) * 2**20
             worked_s = cpu_s(trial.leader.pid) - trial.cpu_s
+            per_s = count / (time.monotonic() - trial.begun_at)
         began = time.monotonic()
         if restarts:
             trial.leader.kill()
             trial.leader.start()
             async with folkmoot.open(f"folkmoot://{trial.leader.member.client_address}") as one:
                 await one.wait_ready(timeout=300)
-        return grown / count, worked_s / count, time.monotonic() - began
+        return Measured(grown / count, worked_s / count, per_s, time.monotonic() - began)
 
 
 async def main(scale: float) -> None:
@@ -133,15 +142,16 @@ async def main(scale: float) -> None:
     print("|---|--:|--:|--:|--:|")
     for name, row in MEMORY.items():
         is_data = name.startswith("key")
-        each, _, start_s = await measure(row, scale, restarts=is_data)
+        each, _, _, start_s = await measure(row, scale, restarts=is_data)
         cells = f"{row[1] * scale:,.0f} | {_round(each)} | {_round(2**30 / max(each, 1))}"
         print(f"| {name} | {cells} | {f'{start_s:.1f}' if is_data else ''} |", flush=True)
-    print("\n| each | µs of the leader | so many a second in half a core |\n|---|--:|--:|")
+    print("\n| each | µs of the leader | so many a second in half a core | measured, a second |")
+    print("|---|--:|--:|--:|")
     for name, row in TIME.items():
-        _, each_s, _ = await measure(row, scale)
-        print(
-            f"| {name} | {_round(1e6 * each_s)} | {_round(0.5 / max(each_s, 1e-6))} |", flush=True
-        )
+        _, each_s, per_s, _ = await measure(row, scale)
+        rate = "" if row[0] is Trial.idle else _round(per_s)
+        cells = f"{_round(1e6 * each_s)} | {_round(0.5 / max(each_s, 1e-6))} | {rate}"
+        print(f"| {name} | {cells} |", flush=True)
 
 
 def _round(value: float) -> str:

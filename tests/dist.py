@@ -66,14 +66,17 @@ class Installation:
     def __init__(self, python: str, package: Path, place: Path) -> None:
         self._base, self._package, self._place = python, package, place
         self._python, self._program = place / "env/bin/python", place / "env/bin/folkmoot"
+        self._installer = place / "installer/bin/python"
 
     def _run(self, *command: str | Path) -> str:
         return run(*command, cwd=self._place)
 
     def _pip(self, wanted: str | Path) -> None:
-        self._run(sys.executable, "-m", "pip", "--python", self._python, "install", wanted)
+        self._run(self._installer, "-m", "pip", "--python", self._python, "install", wanted)
 
     def install(self) -> None:
+        """The pip is the one that comes with this Python: an older one may not run on it."""
+        self._run(self._base, "-m", "venv", "installer")
         self._run(self._base, "-m", "venv", "--without-pip", "env")
         self._pip(self._package)
 
@@ -177,7 +180,7 @@ def check(python: str, package: Path) -> list[str]:
 def main() -> int:
     found, packages = pythons(), build()
     print(f"| Python | package | {' | '.join(STEPS)} |\n{'|---' * (len(STEPS) + 2)}|")
-    has_failed = not found
+    has_failed = False
     for version, python in sorted(found.items()):
         for package in packages:
             results = check(python, package)
@@ -187,6 +190,7 @@ def main() -> int:
     for version in supported():
         if not any(one.startswith(f"{version}.") for one in found):
             print(f"| {version} | NOT FOUND: name it in PYTHONS {'| ' * len(STEPS)}|")
+            has_failed = True
     return has_failed
 
 

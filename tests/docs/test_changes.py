@@ -12,7 +12,7 @@ def test_every_change_is_named_and_written_as_its_page_says() -> None:
     for path in CHANGES.iterdir():
         if path.name == "README.md":
             continue
-        kinds = "upgrade|added|changed|fixed|security"
+        kinds = "highlight|upgrade|added|changed|fixed|security"
         assert re.fullmatch(rf"\+[a-z0-9-]+\.({kinds})\.md", path.name), (
             f"changes/{path.name}: name it like +lock-peek.added.md"
         )
