@@ -212,6 +212,7 @@ class Compaction:
             self.log_bytes + self._store.state_bytes,
             merges=bool(self._segments),
             stale=self._store.stale_among(self._old),
+            pinned=self._store.pinned_among(self._old),
         )
 
     def _copy(self) -> Iterator[None]:

@@ -66,29 +66,38 @@ def to_rewrite(
     *,
     merges: bool,
     stale: Set[int] = frozenset(),
+    pinned: Set[int] = frozenset(),
 ) -> set[int]:
     """Return the positions of the files to be rewritten, as far as there is room for them.
 
     `free_bytes` are free on the disk, of which `written_bytes` are needed for what else the
     compaction writes. As others use the disk as well, only half of the rest is taken, or what one
     file needs. `merges`: also runs of small neighbours, which are to become one file. The files at
-    `stale` lack the current key, and are rewritten however much of them lives.
+    `stale` lack the current key, and are rewritten however much of them lives. Those at `pinned`
+    stay on the disk until a reader is done, so on a low disk a copy of them would only take room.
     """
     room_bytes = max(0, free_bytes - config.log_room_bytes - written_bytes)
     lacking_bytes = CLEAR_FACTOR * config.reserve_bytes - free_bytes
+    spared = pinned if lacking_bytes > 0 else frozenset()
     chosen: set[int] = set()
+    too_large: list[int] = []
     copied_bytes = 0
     for at in sorted(range(len(files)), key=lambda at: _live_share(files[at])):
         one = files[at]
-        if not _pays(one, config, is_disk_low=lacking_bytes > 0) and at not in stale:
+        if at in spared or not (_pays(one, config, is_disk_low=lacking_bytes > 0) or at in stale):
             continue
         copy_bytes = one.copy_bytes
         if copy_bytes > (room_bytes // 2 - copied_bytes if copied_bytes else room_bytes):
+            too_large.append(at)
             continue
         chosen.add(at)
         copied_bytes += copy_bytes
         lacking_bytes -= one.size_bytes - copy_bytes
-    more = _with_small_runs(files, config, chosen) if merges else chosen
+    if too_large and not chosen and not merges:
+        # None is sure to fit, so try the emptiest. Not together with the log: that must not fail.
+        one = files[too_large[0]]
+        return {too_large[0]} if one.size_bytes * _live_share(one) <= room_bytes else chosen
+    more = _with_small_runs(files, config, chosen) if merges and not spared else chosen
     return more if sum(files[at].copy_bytes for at in more) <= room_bytes // 2 else chosen
 
 

@@ -281,9 +281,17 @@ class LogStore:
         snapshot = self.snapshot
         free_bytes, config = self.free_bytes(), self._config
         files = snapshot.items_files
-        stale = snapshot.stale_among(files)
+        stale, pinned = snapshot.stale_among(files), snapshot.pinned_among(files)
         return snapshot.is_loaded and bool(
-            to_rewrite(files, config, free_bytes, snapshot.state_bytes, merges=False, stale=stale)
+            to_rewrite(
+                files,
+                config,
+                free_bytes,
+                snapshot.state_bytes,
+                merges=False,
+                stale=stale,
+                pinned=pinned,
+            )
         )
 
     def stale_index(self) -> int:

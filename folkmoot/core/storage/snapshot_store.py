@@ -110,6 +110,11 @@ class SnapshotStore:
             for name in file_names(entries):
                 self._pins[name] = self._pins.get(name, 0) + 1
 
+    def pinned_among(self, files: Sequence[ItemsFile]) -> set[int]:
+        """Return the positions of those that somebody reads."""
+        with self._lock:
+            return {at for at, one in enumerate(files) if one.name in self._pins}
+
     def unpin(self, entries: Sequence[SnapshotFileEntry]) -> None:
         """Let go of these files. Those that are not listed any more go with the next `sweep`."""
         with self._lock:

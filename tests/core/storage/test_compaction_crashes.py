@@ -18,7 +18,7 @@ from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.log_write import HardState, Write
 from folkmoot.core.snapshot_data import Frozen, Ledger
-from folkmoot.core.storage import compaction
+from folkmoot.core.storage import compaction, compaction_plan
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from tests.core.storage.history import Contents, contents, equal, small_steps, trim
@@ -142,6 +142,22 @@ class Cleaning(Compacting):
         assert not self.store.wants_cleaning()
         assert equal(snapshot_of(self.store), self.new)
         listed(self.store)
+
+
+def test_on_a_low_disk_cleaning_waits_for_a_reader(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compaction_plan, "CLEAR_FACTOR", 1 << 60)  # any disk is low
+    work = Cleaning()
+    store, files = work.store, work.store.snapshot.items_files
+    entries = [one.entry for one in files]
+    store.snapshot.pin(entries)
+    assert not store.wants_cleaning()
+    idle = store.compact([Frozen(work.old_index, 0, Ledger(), {}, trim)])
+    for _ in idle.steps():
+        pass
+    assert idle.rewritten == 0
+    idle.give_up()
+    store.snapshot.unpin(entries)
+    assert store.wants_cleaning()
 
 
 WORK = pytest.mark.parametrize("work", [Compacting, Cleaning])

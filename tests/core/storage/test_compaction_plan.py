@@ -152,6 +152,27 @@ def test_a_plan_fits_where_the_one_item_that_lives_is_the_large_one() -> None:
     assert len(to_rewrite(files, CONFIG, free_bytes, 0, merges=False)) == 10
 
 
+def test_where_no_file_is_sure_to_fit_the_emptiest_is_tried() -> None:
+    """Reproduces a disk that stayed low though 19 of each 20 equal values were deleted."""
+    files, ones = [ItemsFile(mock.Mock(end=1 << 20)) for _ in range(2)], array("Q", [1])
+    for one, living in zip(files, (2, 1), strict=True):
+        one.add(ItemsBlock(ones, [0], ones, ones, [bytes(1 << 20)], {0: b"\1" * 20}))
+        for ordinal in range(living, 20):
+            one.supersede(1, ordinal)
+    free_bytes = CONFIG.log_room_bytes + 500_000
+    assert to_rewrite(files, CONFIG, free_bytes, 0, merges=False) == {1}
+    assert not to_rewrite(files, CONFIG, free_bytes, 0, merges=True), "the log must not wait"
+    assert not to_rewrite(files, CONFIG, free_bytes, 490_000, merges=False), "it cannot fit"
+
+
+def test_on_a_low_disk_files_that_are_being_read_are_left() -> None:
+    """Reproduces a server that stopped: during a backup, each rewrite only used up room."""
+    files, low_bytes = [File(100_000)] * 5, CONFIG.reserve_bytes
+    for merges in (False, True):
+        assert to_rewrite(files, CONFIG, low_bytes, 0, merges=merges, pinned={0, 1, 2, 3}) == {4}
+    assert len(to_rewrite(files, CONFIG, 1 << 40, 0, merges=False, pinned={0, 1})) == 5
+
+
 def test_a_copy_needs_room_for_what_stands_around_small_entries() -> None:
     operations = [bytes(100_000), *[b"x"] * 1000]
     one = ItemsFile(mock.Mock(end=101_000 + 1001 * ENTRY_BYTES))
