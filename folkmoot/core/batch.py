@@ -53,6 +53,9 @@ FLAG_FINDINGS = 2
 """The batch holds a FINDINGS group, which a server wants to read before it applies what is before.
 """
 
+FLAG_UNSETTLED = 4
+"""Its leader had old entries to apply, or findings to tell: see `fault_votes.SETTLED_MS`."""
+
 
 class Kind(enum.IntEnum):
     """The kind of a group's payload. The numbers are on disk and on the wire.

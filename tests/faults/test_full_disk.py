@@ -123,9 +123,10 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
                 pass
             await check_all_there(users, count + 1, deleted="user-0")
     said = [record.getMessage() for record in caplog.records]
-    assert [text.partition(":")[0] for text in said] == [
-        *("the disk is low", "the disk has room again")
-    ]
+    low, *between, again = [text.partition(":")[0] for text in said]
+    assert (low, again) == ("the disk is low", "the disk has room again")
+    # The log fills this disk, so a copy of it does not fit. That is said once, if it came so far.
+    assert between in ([], ["a compaction was given up, so the log grows"])
     async with (
         Node(config, files=files) as node,
         folkmoot.open(f"folkmoot://{node.client_address}") as cluster,

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
 
 FRAME_BYTES_MAX = 64 << 20
+TOLD_S = 1.0
+"""A client that is served hears of a new address within this time."""
 
 
 class SimClient:
@@ -61,6 +63,7 @@ class SimClient:
         self.connections: dict[int, Connection] = {}
         """By the numbers that the session gives them."""
         self._connected_session = 0
+        self._served_at = world.scheduler.now
         self._readers: dict[int, FrameReader] = {}
         self._inbox: list[tuple[int, list[Frame] | None, str]] = []
         self._connect_by: dict[int, float] = {}
@@ -129,12 +132,24 @@ class SimClient:
             core.disconnected(number, "no connection in time", now)
         core.tick(now)
         self._perform(core.effects(now))
+        if core.state is ConnectionState.CONNECTED:
+            self._served_at = self.world.scheduler.now
         self.world.checks.client_turned(self)
         assert core.due_at <= core.deadline(), f"{core.deadline()}, and {core.due_at} is told"
         due = min(core.due_at, *self._connect_by.values(), NEVER)
         if self._inbox:
             due = now
         self._timer.set(self.clock.true(due))
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether all servers went elsewhere while it was away, so that nobody could tell it."""
+        world, addresses = self.world, self.core.connector.addresses
+        known = {*addresses.cluster.given, *addresses._told}
+        present = [one.config.member().client_address for one in world.members.values()]
+        return known.isdisjoint(present) and all(
+            world.first_used_at[address] > self._served_at - TOLD_S for address in present
+        )
 
     def _perform(self, effects: SessionEffects) -> None:
         for number, data in effects.send:

@@ -162,7 +162,7 @@ class Member:
             where = {"members": (own, *others)}
         self.world.left(self)
         self.configure(**where)
-        self.world.by_address[client_address] = self
+        self.world.arrived(self)
 
     def is_known_to(self, other: Member) -> bool:
         """Whether all members would find it by what the other one has in its log."""

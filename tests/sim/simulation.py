@@ -118,6 +118,7 @@ class Simulation:
         self._world_rng = self.random("world")
         self.members: dict[NodeId, Member] = {}
         self.by_address: dict[str, Member] = {}
+        self.first_used_at: dict[str, float] = {}
         self.clients: dict[int, SimClient] = {}
         self._lives: dict[int, int] = {}
         self.newcomers = Newcomers(self)
@@ -152,7 +153,13 @@ class Simulation:
             other.connect_to(member)
             member.connect_to(other)
         self.members[member.node_id] = member
-        self.by_address[member.config.member().client_address] = member
+        self.arrived(member)
+
+    def arrived(self, member: Member) -> None:
+        """A server is at its address from now on."""
+        address = member.config.member().client_address
+        self.by_address[address] = member
+        self.first_used_at.setdefault(address, self.scheduler.now)
 
     def left(self, member: Member) -> None:
         """A server is not any more where it was."""
@@ -268,6 +275,8 @@ class Simulation:
         for number, client in list(self.clients.items()):
             client.clock.set_rate(1.0)
             client.resume()
+            if client.is_alive and client.is_stranded:
+                client.crash()  # its operator gives it the new addresses
             if client.is_alive:
                 client.application.drain()
             else:

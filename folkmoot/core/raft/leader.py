@@ -96,7 +96,7 @@ class LeaderState:
 
     # -- proposing and committing --------------------------------------------------------------
 
-    def propose(self, groups: Sequence[Group]) -> Batch:
+    def propose(self, groups: Sequence[Group], flags: int = 0) -> Batch:
         """Append one batch. Raises Unavailable during a transfer, Overloaded beyond the limit."""
         if self._transfer.target is not None:
             self._check_no_transfer()
@@ -106,7 +106,7 @@ class LeaderState:
                 f"uncommitted_bytes_max: {self._uncommitted_bytes} bytes are not yet committed, "
                 f"the limit is {limit}"
             )
-        return self._append(groups)
+        return self._append(groups, flags)
 
     def _check_no_transfer(self) -> None:
         if self._transfer.target is not None:

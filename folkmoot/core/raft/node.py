@@ -168,7 +168,7 @@ class Raft(RaftQueries):
             return
         self._handlers[type(message)](sender, message)
 
-    def propose(self, groups: Sequence[Group], now: float) -> Batch:
+    def propose(self, groups: Sequence[Group], now: float, flags: int = 0) -> Batch:
         """Append `groups` as one batch of this term, and return it; the outcome is not yet known.
 
         Raises NotLeader, Overloaded (uncommitted_bytes_max), Unavailable (leadership is being
@@ -177,7 +177,7 @@ class Raft(RaftQueries):
         if now > self.state.now:
             self.state.now = now
         leader = self._leader if self._leader is not None else self._office()
-        return leader.propose(groups)
+        return leader.propose(groups, flags)
 
     def begin(self, configuration: Configuration, now: float) -> None:
         """Go on as one of the first members, now that there is a cluster."""

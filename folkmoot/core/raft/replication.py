@@ -240,14 +240,16 @@ class Replication:
         index = progress.next_index
         if progress.reading:
             return ()
+        count_max = config.window_batches - progress.inflight_batches
         if progress.loaded:
-            batches, progress.loaded = progress.loaded, ()
-            if batches[0].first_index == index:
-                return batches
+            loaded, progress.loaded = progress.loaded, ()
+            if loaded[0].first_index == index:
+                # Storage counts bytes only: of small batches one read fills many windows.
+                progress.loaded = loaded[count_max:]
+                return loaded[:count_max]
             # A late answer has shown meanwhile that the follower has them.
         assert index >= log.first_index, f"{index} is next, the log starts at {log.first_index}"
         bytes_max = min(config.append_bytes_max, config.window_bytes - progress.inflight_bytes)
-        count_max = config.window_batches - progress.inflight_batches
         found = log.batches_from(index, bytes_max, count_max)
         if found is None:
             progress.reading = True
@@ -284,9 +286,7 @@ class Replication:
         assert log.term_at(last.last_index) == last.term, (
             f"read back index {last.last_index} of term {last.term}, the log has another there"
         )
-        # Storage counts bytes only; the window counts batches, too.
-        room = self._state.config.window_batches - progress.inflight_batches
-        progress.loaded = batches[:room]
+        progress.loaded = batches
 
     # -- for operators -------------------------------------------------------------------------
 

@@ -188,6 +188,7 @@ class Replica:
         self.applicable = 0
         """The last entry that is committed, and durable here."""
         self.upkeep = Upkeep(self)
+        self.router.is_unsettled = self.upkeep.is_unsettled
 
     def _trace(self, event: object) -> None:
         """Pass an event on to `trace`, which is set after this object was made."""
@@ -378,7 +379,10 @@ class Replica:
                 self.upkeep.look()
             self._is_syncing = self.storage.submit(ready.writes)
         for read in ready.log_reads:
-            self.raft.log_read(read.peer, self.storage.read(read.first_index, read.bytes_max))
+            batches = self.storage.read(read.first_index, read.bytes_max)
+            self.raft.log_read(read.peer, batches)
+            if batches:
+                self.upkeep.look()  # the next turn sends them: not only at the next heartbeat
         for state in ready.reads:
             self.reads.confirmed(state.token, state.index)
         for token in ready.reads_lost:

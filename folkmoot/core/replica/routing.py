@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
+from folkmoot.core.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, Unavailable
 from folkmoot.core.raft import Raft, Role
@@ -107,6 +107,8 @@ class Router:
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._expiry = SessionExpiry(raft)
+        self.is_unsettled: Callable[[float], bool] = lambda now: False
+        """Whether what is proposed now is to have FLAG_UNSETTLED."""
         self.dead_origin = ""
         """Set by who knows that all clients of an origin have died. Their sessions are closed
         before anything else is proposed, but for those that wait for an heir.
@@ -278,7 +280,7 @@ class Router:
 
     def _propose(self, groups: list[Group], now: float) -> None:
         limit = min(self.config.storage.batch_bytes_max, self.outstanding.batch_bytes)
-        at = 0
+        at, flags = 0, FLAG_UNSETTLED if self.is_unsettled(now) else 0
         while at < len(groups):
             size_bytes, count, end = len(groups[at].payload), groups[at].count, at + 1
             while end < len(groups) and count + groups[end].count <= BATCH_ENTRIES_MAX:
@@ -288,7 +290,7 @@ class Router:
                 count += groups[end].count
                 end += 1
             try:
-                self.raft.propose(groups[at:end], now)
+                self.raft.propose(groups[at:end], now, flags)
             except (Overloaded, Unavailable):
                 # Everything refused here is outstanding on the server that it came from, which
                 # routes it again.

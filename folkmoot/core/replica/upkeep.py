@@ -23,6 +23,7 @@ from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.replica.member_frames import encode_shortage
 from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.snapshot.trace import SnapshotTaken
+from folkmoot.core.state.fault_votes import SETTLED_MS
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.replica import Replica
@@ -205,6 +206,18 @@ class Upkeep:
         replica.findings.applied(applied, multiplexer.directory.resources, quorums)
         self._hold_compaction()
         self.look()
+
+    def is_unsettled(self, now: float) -> bool:
+        """Whether this leader may know less of old entries than SETTLED_MS promises, or have told
+        less.
+        """
+        replica = self._replica
+        raft, index = replica.raft, replica.multiplexer.index
+        log = raft.state.log
+        return not replica.findings.is_quiet or (
+            index < log.last_index
+            and raft.leader_time(now) - log.log_time_at(index + 1) >= SETTLED_MS
+        )
 
     @property
     def _may_tell_findings(self) -> bool:

@@ -60,7 +60,14 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, FLAG_FINDINGS, Batch, Group, Kind
+from folkmoot.core.batch import (
+    FLAG_CONFIGURATION,
+    FLAG_FINDINGS,
+    FLAG_UNSETTLED,
+    Batch,
+    Group,
+    Kind,
+)
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.fault_record import MARKED, Fault
 from folkmoot.core.state.apply_results import Applied, Found
@@ -74,7 +81,10 @@ KEYS_MAX = 1024
 verdict; the oldest are forgotten. A start takes all that its log has.
 """
 SETTLED_MS = 1000
-"""A single member has applied what is so much older than its log's end, and told what failed."""
+"""A leader has applied what is so much older than the batch it proposes, and told what failed.
+
+One that has not, after a stall say, gives the batch FLAG_UNSETTLED.
+"""
 FAULTS_MAX = 128
 """Faults in one group: some 64 KiB."""
 REMIND = 10
@@ -140,10 +150,14 @@ class Reports:
         that holds a configuration.
         """
         recent: deque[tuple[int, int]] = deque()
+        term = 0
         for batch in batches:
             recent.append((batch.log_time, batch.last_index))
-            while batch.log_time - recent[0][0] >= SETTLED_MS:
-                self.settled = recent.popleft()[1]
+            # Consensus makes configurations and the first batch of a term, whatever is applied.
+            if batch.term == term and not batch.flags & (FLAG_UNSETTLED | FLAG_CONFIGURATION):
+                while batch.log_time - recent[0][0] >= SETTLED_MS:
+                    self.settled = recent.popleft()[1]
+            term = batch.term
             if batch.flags & FLAG_CONFIGURATION:
                 quorums = quorums_of(batch)
             if batch.flags & FLAG_FINDINGS:
@@ -303,9 +317,7 @@ class Findings:
         self._say_at = 0.0
 
     def leader_changed(self) -> None:
-        """Say at once what is not in the log yet: it may have been lost with the last leader, and a
-        member that is alone now has only SETTLED_MS for it.
-        """
+        """Say at once what is not in the log yet: it may have been lost with the last leader."""
         self._say_at = 0.0
 
     def say(self, now: float) -> Group | None:

@@ -319,9 +319,10 @@ class Multiplexer:
 
     @property
     def anything_died(self) -> bool:
-        """Whether an item was superseded, or a resource with items deleted, since the freeze."""
+        """Whether the next snapshot may be smaller: items have died, or records may have shrunk."""
         ledger = self._changes.ledger
-        return bool(ledger.superseded or ledger.superseded_parts or ledger.deleted)
+        have_died = ledger.superseded or ledger.superseded_parts or ledger.deleted
+        return bool(have_died) or self._changes.may_have_shrunk
 
     @property
     def freezing(self) -> Freeze | None:

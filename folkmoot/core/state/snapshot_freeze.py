@@ -103,6 +103,12 @@ class Changes:
         self.withhold()
         self._remove((RecordKind.RESOURCE, resource.id))
 
+    @property
+    def may_have_shrunk(self) -> bool:
+        """Whether a record is gone, or that of a resource has changed: its size is not known."""
+        changed = self._changed.values()
+        return any(not isinstance(thing, Session) for thing in changed)
+
     def freeze(self, index: int, log_time: int, core: bytes, trim: Trim) -> Freeze:
         """Begin a new period behind the entry `index`. O(1)."""
         assert self.freezing is None, (

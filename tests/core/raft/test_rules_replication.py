@@ -371,6 +371,24 @@ def test_batches_read_back_keep_to_the_window() -> None:
     assert [m.batches for m in to(2, server.turn(), Append)] == [old[2:4]]
 
 
+def test_what_was_read_back_beyond_the_window_is_not_read_again() -> None:
+    """Reproduces a leader that read a megabyte for each window of small batches."""
+    old = batches(*[(1, 1)] * 8)
+    server = Single(log=old, term=1, config=RaftConfig(cache_bytes=4096, window_batches=2))
+    server.raft.log.applied(8)
+    server.raft.log.limit_cache(0)
+    server.lead()
+    server.refuse(2, 8, 2)
+    server.acknowledge(2, 1)
+    server.raft.log_read(NodeId(2), old[1:])
+    assert [m.batches for m in to(2, server.turn(), Append)] == [old[1:3]]
+    for index in (3, 5):
+        assert [m.batches for m in to(2, server.acknowledge(2, index), Append)] == [
+            old[index : index + 2]
+        ]
+        assert not server.last.log_reads
+
+
 def test_batches_read_back_that_a_late_answer_has_settled_are_not_sent() -> None:
     """Reproduces a leader that ended with "sent 181, next is 184"."""
     old = batches(*[(1, 1)] * 8)

@@ -38,7 +38,7 @@ class NewLeader:
     def leader_time(self, now: float) -> int:
         return int(now * 1000)
 
-    def propose(self, groups: list[Group], now: float) -> None:
+    def propose(self, groups: list[Group], now: float, flags: int) -> None:
         self.proposed += groups
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -64,6 +65,23 @@ def test_what_is_rare_is_seen_to_at_once(happens: Callable[[Replica, float], Any
     replica = quiet(world)
     happens(replica, world.now)
     assert replica.upkeep.look_at <= world.now
+
+
+def test_what_was_read_back_for_a_follower_does_not_wait_for_a_heartbeat() -> None:
+    """Reproduces a follower that caught up by one window a heartbeat where nothing else went on."""
+    world = started()
+    leader = world.elect()
+    away = next(one for one in world.up if one is not leader)
+    away.kill()
+    for _ in range(10):
+        world.open()
+    leader.replica.raft.log.limit_cache(0)
+    away.start()
+    whole = leader.desk.read
+    with mock.patch.object(leader.desk, "read", side_effect=lambda *at: whole(*at)[:1]) as read:
+        for count in range(8):
+            world.until(lambda count=count: read.call_count > count)  # type: ignore[misc]
+            assert leader.replica.due_at <= world.now
 
 
 def test_of_what_clients_send_only_the_rare_is_a_reason_to_look() -> None:

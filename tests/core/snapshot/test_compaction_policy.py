@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import attrs
 import pytest
@@ -415,6 +416,28 @@ def test_while_the_disk_is_low_what_was_deleted_becomes_room() -> None:
     assert not bench.policy.is_due, "it was only just looked"
     bench.turn(11.1 + 2 * ROOM_S, low_bytes=20_000)
     assert bench.policy.is_due
+
+
+@pytest.mark.parametrize("how", ["changed", "deleted", "session ended", "session goes on"])
+def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) -> None:
+    """Reproduces lists that were deleted and stayed on the disk, so that no write was taken."""
+    bench = Bench()
+    changes, session = bench.log.mux._changes, next(iter(bench.log.mux.sessions))
+    resource = mock.Mock(id=1, touched=0)
+    bench.apply(10)
+    bench.storage.boundaries.append(bench.index)
+    for _ in range(2):
+        bench.turn(11.0, low_bytes=20_000)
+    bench.storage.then(1)
+    bench.apply(10)
+    {
+        "changed": lambda: changes.touch_resource(resource),
+        "deleted": lambda: changes.remove_resource(resource),
+        "session ended": lambda: changes.remove_session(session),
+        "session goes on": lambda: changes.touch_session(session),
+    }[how]()
+    bench.turn(11.0 + ROOM_S, low_bytes=20_000)
+    assert bench.policy.is_due is (how != "session goes on")
 
 
 def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep() -> None:

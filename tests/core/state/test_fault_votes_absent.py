@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import attrs
 import pytest
 
+from folkmoot.core.batch import FLAG_CONFIGURATION, FLAG_UNSETTLED, Group, Kind, encode_batch
+from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.state.apply_results import Applied, Found
-from folkmoot.core.state.fault_votes import KEYS_MAX, Findings, decode_findings
+from folkmoot.core.state.fault_votes import KEYS_MAX, SETTLED_MS, Findings, Reports, decode_findings
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import NodeId
@@ -137,6 +141,46 @@ def test_a_new_version_that_fails_at_old_entries_costs_no_data() -> None:
     restart(world, 1, NEW)
     settle(world)
     assert broken(world) == [[]]
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_a_lone_server_that_stalled_before_it_told_of_a_fault_starts_again(
+    is_applied: bool,
+) -> None:
+    """Reproduces a server that never started again: by the time in its log it took the entry for
+    one that had been applied without a fault, and its machine for changed.
+    """
+    world = cluster(1)
+    member, client = world[1], world.session
+    failing, later = (
+        Group(Kind.COMMANDS, 1, encode_commands(client, sequence, 0, 0, [operation]))
+        for sequence, operation in [(1, [BAD, "fault", ["raise"]]), (2, [BAD, "echo", [1, 1]])]
+    )
+    member.replica.router.take_forwarded(NodeId(2), [failing])
+    member.turn()
+    member.write()
+    if is_applied:
+        member.turn()
+    world.now += 2.0 * SETTLED_MS / 1000
+    member.replica.router.take_forwarded(NodeId(2), [later])
+    with mock.patch.object(Findings, "say", return_value=None):
+        member.turn()
+    member.write()
+    restart(world, 1)
+    settle(world)
+    assert broken(world) == [["bad"]]
+
+
+def test_only_what_a_leader_proposed_when_it_was_up_to_date_settles_old_entries() -> None:
+    def settled(term: int, flags: int) -> int:
+        tick, reports = [Group(Kind.TICK, 1, b"")], Reports()
+        log = [encode_batch(1, 1, 0, tick), encode_batch(1, 2, SETTLED_MS, tick, FLAG_UNSETTLED)]
+        log.append(encode_batch(term, 3, SETTLED_MS, tick, flags))
+        assert list(reports.reading(log, QUORUMS, lambda _: QUORUMS)) == log
+        return reports.settled
+
+    assert settled(1, 0) == 1
+    assert settled(1, FLAG_UNSETTLED) == settled(1, FLAG_CONFIGURATION) == settled(2, 0) == 0
 
 
 def test_a_fault_that_was_forgotten_here_is_not_denied() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 import attrs
@@ -16,6 +17,7 @@ from folkmoot.core.raft import (
     VoteRequest,
 )
 from folkmoot.core.raft.quorum import majority
+from folkmoot.core.raft.trace import ConfigurationChanged
 from folkmoot.core.state.multiplexer import Applied
 from folkmoot.core.types import NodeId
 from tests.sim.checks import Checker
@@ -122,9 +124,17 @@ class CommittedIsDurable(Checker):
     rule = "§3.6, §4.3, B8: what is committed is durable on the disks of a majority of the voters"
     before: dict[str, Configuration] = attrs.field(factory=dict)
     """Each server's configuration at the end of its last turn."""
+    passing: dict[str, list[ConfigurationChanged]] = attrs.field(factory=dict)
+    """Those of this turn: a leader may append one, commit under it, and have it cut off."""
+
+    def ready(self, member: Member, ready: Ready) -> None:
+        changes = [one for one in ready.trace if type(one) is ConfigurationChanged]
+        if changes:
+            self.passing.setdefault(member.name, []).extend(changes)
 
     def turned(self, member: Member) -> None:
         self.before[member.name] = member.raft.configuration
+        self.passing.pop(member.name, None)
 
     def committed(self, member: Member, index: int, entry: tuple[int, int]) -> None:
         holders = [
@@ -132,12 +142,18 @@ class CommittedIsDurable(Checker):
             for name, disk in self.world.ledger.disks.items()
             if disk.durable_index >= index and disk.book.entries.get(index) == entry
         ]
-        deciding = [present := member.raft.configuration]
+        present = member.raft.configuration
+        deciding: list[Sequence[Collection[NodeId]]] = [present.quorums]
         if present.index > index:  # in one turn a leader may commit, and then begin a change
-            deciding.append(self.before.get(member.name, present))
+            deciding.append(self.before.get(member.name, present).quorums)
+        deciding += [
+            [voters for voters in (one.voters, one.outgoing) if voters]
+            for one in self.passing.get(member.name, ())
+            if one.index > present.index
+        ]
         if not any(
-            all(len(voters & set(holders)) >= majority(len(voters)) for voters in one.quorums)
-            for one in deciding
+            all(len({*voters} & {*holders}) >= majority(len(voters)) for voters in quorums)
+            for quorums in deciding
         ):
             self.fail(
                 f"server {member.name} takes {index} as committed; it is durable on {holders}"

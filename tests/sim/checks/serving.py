@@ -59,7 +59,7 @@ class ServedSoon(Checker):
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
-        if served:
+        if served or client.is_stranded:
             return
         if client in self._over_quota:
             # It was sent away for its rate, or waits until the session of an earlier life expires.
