@@ -133,7 +133,8 @@ class Checkup:
         yield from (Finding(state, "health", text, advice) for state, text, advice in problems)
         if not problems:
             yield Finding(State.OK, "health", "all members serve; disks and certificates last")
-        yield diagnosis.of_voters(sum(one.voter for one in view.members))
+        voters = [one for one in view.members if one.voter]
+        yield diagnosis.of_voters(len(voters), sum(one.status is None for one in voters))
         if versions := {at: one["version"] for at, one in self.reports.items()}:
             yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
         yield from diagnosis.of_machines(

@@ -59,12 +59,19 @@ class LocalServer:
     """Its --machine options."""
     process: subprocess.Popen[bytes] | None = None
     admin_address: str = ""
+    joined_as: int = 0
+    """Its id in the cluster, once that is known: another than `node_id` if it has joined anew."""
     _read_bytes: int = 0
 
     @property
     def node_id(self) -> int:
-        """The member's id."""
+        """Its number here, and the id that it began with."""
         return self.member.node_id
+
+    @property
+    def member_id(self) -> int:
+        """What `status` calls it."""
+        return self.joined_as or self.node_id
 
     @property
     def config_path(self) -> Path:
@@ -220,6 +227,9 @@ class LocalCluster:
                 with contextlib.suppress(Unavailable):
                     view = await look(self.addresses, timeout_s=1.0)
                     if view.leader is not None:
+                        ids = {one.client_address: one.node_id for one in view.members}
+                        for server in self.servers:
+                            server.joined_as = ids.get(server.member.client_address, 0)
                         return view.leader.node_id
                 await anyio.sleep(0.05)
         raise Unavailable(

@@ -172,9 +172,11 @@ class Teller:
     def ready(self, leader: int) -> None:
         """Say where the cluster is and what to try."""
         cluster = self.cluster
-        page = cluster.page(leader % len(cluster.servers) + 1)  # the leader is there to be killed
+        leading = next((one for one in cluster.servers if one.member_id == leader), None)
+        # Another one's page: the leader is there to be killed.
+        page = cluster.page((leading.node_id if leading else 0) % len(cluster.servers) + 1)
         if self.out.as_json:
-            pids = {str(server.node_id): server.pid for server in cluster.servers}
+            pids = {str(server.member_id): server.pid for server in cluster.servers}
             self.say(
                 "ready", url=cluster.url, directory=str(cluster.directory), pids=pids, page=page
             )
@@ -183,7 +185,7 @@ class Teller:
         servers = "1 server is" if count == 1 else f"{count} servers are"
         lines = [f"{servers} up, in {cluster.directory}", ""]
         lines += [
-            f"  node {one.node_id}  pid {one.pid:<7} clients at {one.member.client_address}"
+            f"  node {one.member_id}  pid {one.pid:<7} clients at {one.member.client_address}"
             for one in cluster.servers
         ]
         lines += ["", f"Look at it in a browser:  {_bold(page, self.out.use_colour)}"]
@@ -201,8 +203,8 @@ class Teller:
         ]
         lines += ["Programs find it by that too: folkmoot.open(). Then try:", ""]
         lines += [f"  {typed(command)}" for command in TRY]
-        if count > 2:
-            lines += [f"  kill -9 {cluster.server(leader).pid}   # the leader; another takes over"]
+        if count > 2 and leading is not None:
+            lines += [f"  kill -9 {leading.pid}   # the leader; another takes over"]
         removed = " and removes their data" if "folkmoot-" in cluster.directory.name else ""
         for line in [*lines, "", f"Ctrl-C stops all of them{removed}.", ""]:
             self.out.line(line)
@@ -232,7 +234,7 @@ class Teller:
                 level, text = (words[2], words[3]) if len(words) == 4 else ("ERROR", line)
                 serious = level in ("WARNING", "ERROR", "CRITICAL")
                 if self.verbose or serious:
-                    self.say(f"node {server.node_id}: {text}", style="yellow" if serious else "")
+                    self.say(f"node {server.member_id}: {text}", style="yellow" if serious else "")
 
     def _tell_gone(self) -> None:
         for server in self.cluster.servers:

@@ -50,9 +50,11 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
         yield judged("settings", text, "Make certificates: `folkmoot certs --help`.", warns=True)
 
 
-def of_voters(count: int) -> Finding:
-    """Judge how many members vote."""
+def of_voters(count: int, down: int = 0) -> Finding:
+    """Judge how many members vote. That some are `down` is a finding of its own."""
     text = f"{count}, of which {(count - 1) // 2} may fail"
+    if down:
+        text = f"{count}, of which {down} down; {max((count - 1) // 2 - down, 0)} more may fail"
     return judged("voters", text, "Run three or five.", warns=count < 3 or count % 2 == 0)
 
 

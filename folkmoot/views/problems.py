@@ -29,7 +29,7 @@ class Measure(NamedTuple):
 
 
 MEASURES = {
-    "down": Measure("members down: {:,}", "Start them, or replace them.", {State.WARNING: 1}),
+    "down": Measure("{:,} of the members down", "Start them, or replace them.", {State.WARNING: 1}),
     "lag": Measure(
         "is {:,} entries behind",
         "If that stays so, look at its disk and network.",

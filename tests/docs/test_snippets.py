@@ -197,3 +197,14 @@ def test_a_failing_block_fails_and_its_line_is_the_pages(namespace: dict[str, An
 def test_a_block_that_would_not_run_as_meant_is_refused(page: str) -> None:
     with pytest.raises(ValueError, match=r"page\.md:\d+: "):
         programs("page.md", page)
+
+
+def test_a_name_has_one_type_on_all_pages() -> None:
+    """A reader tries the examples on one cluster, where a name that is taken is refused."""
+    types: dict[str, set[str]] = {}
+    for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/primitives/*.md")]:
+        for kind, name in re.findall(r'cluster\.(\w+)\("([\w-]+)"', page.read_text()):
+            if (ROOT / f"docs/primitives/{kind}.md").exists():
+                types.setdefault(name, set()).add(kind)
+    assert len(types) > 20
+    assert {name: kinds for name, kinds in types.items() if len(kinds) > 1} == {}

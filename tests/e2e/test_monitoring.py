@@ -151,9 +151,9 @@ def test_check(cluster: LocalCluster) -> None:
     assert "UNKNOWN - 'dsik=1' is no limit" in run(cluster.url, "check --warning dsik=1", 3)
     assert "UNKNOWN - No such option" in run(cluster.url, "check --warnign disk=1", 3)
     expected = {
-        "paused": (1, "WARNING - members down: 1"),
+        "paused": (1, "WARNING - 1 of the members down"),
         "none": (0, "OK"),
-        "killed": (1, "WARNING - members down: 1"),
+        "killed": (1, "WARNING - 1 of the members down"),
         "full": (1, "disk low"),
         "all killed": (2, "CRITICAL - no server answers"),
     }

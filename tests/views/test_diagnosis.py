@@ -40,6 +40,11 @@ def test_a_fourth_voter_lets_no_more_fail() -> None:
     assert diagnosis.of_voters(4).text == "4, of which 1 may fail"
 
 
+def test_voters_that_are_down_have_failed_already() -> None:
+    assert diagnosis.of_voters(3, 1).text == "3, of which 1 down; 0 more may fail"
+    assert diagnosis.of_voters(5, 1).text == "5, of which 1 down; 1 more may fail"
+
+
 def test_a_running_server_is_judged_by_its_settings() -> None:
     settings = settings_of(NodeConfig())
     settings["storage"]["fsync"] = False

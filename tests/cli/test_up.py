@@ -1,0 +1,25 @@
+"""What `folkmoot up` says when its servers are ready."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+from folkmoot.cli.processes import LocalServer, local_cluster
+from folkmoot.cli.up import Teller
+
+
+@pytest.mark.parametrize(("leader", "hints"), [(4, 1), (9, 0)])
+def test_a_server_that_has_joined_anew_has_its_new_id(
+    tmp_path: Path, leader: int, hints: int
+) -> None:
+    """Reproduces `up` ending with StopIteration when such a one led, or one started elsewhere."""
+    out = mock.Mock(as_json=False, use_colour=False)
+    with local_cluster(nodes=3, data=tmp_path) as cluster, mock.patch.object(LocalServer, "pid", 7):
+        cluster.servers[2].joined_as = 4
+        Teller(out, cluster, verbose=False).ready(leader)
+    said = "\n".join(call.args[0] for call in out.line.call_args_list)
+    assert "node 4  pid" in said
+    assert said.count("kill -9") == hints
