@@ -282,6 +282,11 @@ class MachineHarness:
         return unpack(pack(answer))
 
 
+_UPGRADES = 20
+_UPGRADE_STEPS = 10
+"""So many steps follow each, with a restore after every one: items of the old version soon go."""
+
+
 class MachineTwins:
     """Two harnesses of one machine: one is restored now and then, the other never.
 
@@ -401,21 +406,21 @@ def check_machine(
 
     Returns a digest of all that it has answered and told: the same under any PYTHONHASHSEED, unless
     it looks at the order of a set. With `previous`, an earlier version of the machine, it must do
-    what that one does for as long as the new version is not in force.
+    what that one does for as long as the new version is not in force. A machine whose version is
+    above 1 also goes through short histories in which that version comes into force.
     """
-    history, digest = _History(twins(kind, config, previous), operations, Random(seed)), sha256()
-    try:
-        for _ in range(steps):
-            history.step()
-            told = [[one.session, one.kind, one.payload] for one in history.both.take()]
-            digest.update(pack([history.story[-1], told]))
-            _check_idle(history.both.restored)
-        never = sorted(name for name, fits in history.fitted.items() if not fits)
-        assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
-    except Exception as error:
-        error.add_note("\n".join([f"The last steps under seed {seed}:", *history.story[-20:]]))
-        raise
-    return digest.hexdigest()
+    history = _History(twins(kind, config, previous), operations, Random(seed))
+    digest = history.run(steps, seed)
+    never = sorted(name for name, fits in history.fitted.items() if not fits)
+    assert not never, f"the arguments of {never} have never fitted, so nothing was tested"
+    before = kind.type_version - 1 if previous is None else previous.type_version
+    for _ in range(_UPGRADES if kind.type_version > 1 else 0):
+        history = _History(twins(kind, config), operations, history.random)
+        history.go_over_to(before)
+        history.run(steps // _UPGRADES, seed)
+        history.go_over_to(kind.type_version)
+        history.run(_UPGRADE_STEPS, seed, always_restores=True)
+    return digest
 
 
 @attrs.define
@@ -430,6 +435,27 @@ class _History:
     """By operation: whether its arguments have ever been what it takes."""
     numbers: list[int] = attrs.field(factory=lambda: [0])
     sessions: list[int] = attrs.field(factory=lambda: [1, 2, 3])
+
+    def run(self, steps: int, seed: int, *, always_restores: bool = False) -> str:
+        """Take so many steps; return a digest of all that was answered and told."""
+        digest = sha256()
+        try:
+            for _ in range(steps):
+                self.step()
+                if always_restores:
+                    self._restart()
+                told = [[one.session, one.kind, one.payload] for one in self.both.take()]
+                digest.update(pack([self.story[-1], told]))
+                _check_idle(self.both.restored)
+        except Exception as error:
+            error.add_note("\n".join([f"The last steps under seed {seed}:", *self.story[-20:]]))
+            raise
+        return digest.hexdigest()
+
+    def go_over_to(self, version: int) -> None:
+        """Put a version of the machine in force."""
+        self.story.append(f"version {version} is in force")
+        self.both.restored.version = self.both.continued.version = version
 
     def step(self) -> None:
         chance = self.random.random()

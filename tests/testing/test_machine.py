@@ -315,7 +315,31 @@ class Doubling(Shelf):
 
     @kit.command
     def put(self, context: kit.Context, name: str, value: int) -> int:
-        return super().put(context, name, value * (2 if context.version >= self.since else 1))
+        value *= 2 if context.version >= self.since else 1
+        index = super().put(context, name, value)
+        context.restate("put", name, value)
+        return index
+
+
+class RestoringByTheNewRule(Shelf):
+    type_version = 2
+    is_new = False
+
+    @kit.command
+    def put(self, context: kit.Context, name: str, value: int) -> int:
+        is_new = context.version >= 2
+        index = super().put(context, name, 2 * value if is_new else value)
+        self.is_new = is_new
+        return index
+
+    def remainder(self) -> Any:
+        return self.is_new or None
+
+    def restore_remainder(self, data: Any) -> None:
+        self.is_new = bool(data)
+
+    def restore_item(self, context: Any, name: str, args: list[Any], ordinals: Any) -> None:
+        self.values[args[0]] = args[1] * (2 if self.is_new else 1), context.index
 
 
 class DoublingTooEarly(Doubling):
@@ -338,6 +362,12 @@ def test_a_new_version_does_what_the_old_one_did_until_it_is_in_force() -> None:
     for kind in DoublingTooEarly, CountingTooEarly, ReshapedTooEarly:
         with pytest.raises(AssertionError, match="as the new version, it"):
             check_machine(kind, operations, previous=Shelf)
+
+
+def test_items_of_the_old_version_are_restored_under_the_new_one() -> None:
+    with pytest.raises(AssertionError, match="it is another one") as caught:
+        check_machine(RestoringByTheNewRule, operations, previous=Shelf)
+    assert "version 2 is in force" in caught.value.__notes__[0]
 
 
 def test_a_machine_of_ones_own_can_be_simulated() -> None:

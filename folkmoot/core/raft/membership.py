@@ -36,7 +36,15 @@ from attrs import evolve
 from folkmoot.core.batch import Batch, Kind
 from folkmoot.core.config import Member
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, UsageError
-from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, Calls, Levels, higher, lacking, level_of
+from folkmoot.core.levels import (
+    PROGRAM,
+    PROGRAM_LEVEL,
+    Calls,
+    Levels,
+    check_known,
+    higher,
+    level_of,
+)
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
@@ -272,14 +280,16 @@ class Configuration:
 
     @classmethod
     def decode(cls, data: Any, index: int) -> Configuration:
-        """Rebuild from `encode`'s data. Raises RemoteProtocolError when it is not that."""
+        """Rebuild from `encode`'s data. Raises RemoteProtocolError when it is not that, and
+        ConfigError when a later release is in force: a server cannot go on then.
+        """
         try:
             if type(data) is not dict:
                 raise ValueError(f"{data!r:.80}")
             levels = _levels(data.get("levels", {}))
-            lacks = lacking({PROGRAM: level_of(levels, PROGRAM)}, {PROGRAM: PROGRAM_LEVEL})
-            if lacks:  # else it would be said what this release does not understand of it
-                raise ValueError(lacks)
+            # First of all, or it would be said what this release does not understand of it.
+            own = {PROGRAM: level_of(levels, PROGRAM)}
+            check_known(own, {PROGRAM: PROGRAM_LEVEL}, f"the configuration of entry {index}")
             names = [*_SETS, "demoted"] if "demoted" in data else _SETS
             sets = {name: frozenset(_node_ids(data[name])) for name in names}
             members = {_node_id(i): MemberInfo.decode(*info) for i, *info in data["members"]}

@@ -138,7 +138,7 @@ def test_a_contradictory_configuration_cannot_be_made(parts: dict[str, list[int]
 def test_what_a_later_release_has_written_is_refused_as_that() -> None:
     """Not as what this one does not understand of it."""
     data = {**Configuration().encode(), "levels": {"": 99}, "news": 1}
-    with pytest.raises(RemoteProtocolError, match=r"feature level 99 is in force, and . is known"):
+    with pytest.raises(ConfigError, match=r"feature level 99 is in force, and . is known"):
         Configuration.decode(data, 5)
 
 

@@ -5,17 +5,20 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import Mock
 
+import attrs
 import pytest
 
-from folkmoot.core.batch import Group, Kind, encode_batch
+from folkmoot.core.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, ConfigError
 from folkmoot.core.levels import higher, lacking, level_of
-from folkmoot.core.raft import Configuration
+from folkmoot.core.raft import Append, Configuration
+from folkmoot.core.replica.member_frames import encode_consensus
 from folkmoot.core.snapshot_data import RecordKind
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
+from folkmoot.core.types import NodeId
 from tests.core.members import Members
 
 
@@ -100,6 +103,22 @@ def test_a_newcomer_that_does_not_know_what_is_in_force_is_not_taken_in() -> Non
         BadCommand, match="version 2 of machine 'steps' is in force, and 1 is known"
     ):
         world.join()
+
+
+def test_a_member_that_went_back_before_it_heard_of_a_higher_feature_level_stops() -> None:
+    """Reproduces one that ran on for ever and took no entry: a voter was lost, and looked alive."""
+    world = Members()
+    world.start()
+    world.open()
+    leader = world.leader.replica.raft
+    later = attrs.evolve(leader.configuration, levels={"": 99})
+    group = Group(Kind.CONFIGURATION, 1, later.to_payload())
+    last, follower = leader.last_index, next(one for one in world.up if one is not world.leader)
+    batch = encode_batch(leader.term, last + 1, leader.log_time, [group], FLAG_CONFIGURATION)
+    append = Append(leader.term, last, leader.term, last, 0, [batch])
+    world.leader.send(NodeId(follower.node_id), encode_consensus(append))
+    with pytest.raises(ConfigError, match=r"feature level 99 is in force.* a later release"):
+        world.run(1.0)
 
 
 def test_levels_only_rise() -> None:
