@@ -17,7 +17,10 @@ def test_a_server_that_has_joined_anew_has_its_new_id(
 ) -> None:
     """Reproduces `up` ending with StopIteration when such a one led, or one started elsewhere."""
     out = mock.Mock(as_json=False, use_colour=False)
-    with local_cluster(nodes=3, data=tmp_path) as cluster, mock.patch.object(LocalServer, "pid", 7):
+    with (
+        local_cluster(nodes=3, data=str(tmp_path)) as cluster,
+        mock.patch.object(LocalServer, "pid", 7),
+    ):
         cluster.servers[2].joined_as = 4
         Teller(out, cluster, verbose=False).ready(leader)
     said = "\n".join(call.args[0] for call in out.line.call_args_list)

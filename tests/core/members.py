@@ -91,6 +91,7 @@ class Desk:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
+        self.state_bytes = store.state_bytes
         self.received: Callable[[], StoredSnapshot] = store.incoming.read_back
         self.free_bytes = store.free_bytes
         self.status = store.status

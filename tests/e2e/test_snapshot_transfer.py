@@ -182,7 +182,7 @@ async def test_a_member_that_was_away_from_the_beginning_comes_by_the_snapshot()
         shown = screen()
         assert "receiving the snapshot up to" in shown
         assert "━" in shown
-        assert "SnapshotTaken" in shown
+        assert "the snapshot is restored" in shown
 
 
 def start_on_a_terminal(server: LocalServer) -> Callable[[], str]:

@@ -130,6 +130,10 @@ class SimDisk:
         """Whether another compaction, at the same index, would make room."""
         return self.store.wants_cleaning()
 
+    def state_bytes(self) -> int:
+        """The size of the file that each compaction writes anew."""
+        return self.store.state_bytes()
+
     def stale_index(self) -> int:
         """The highest index of a file that lacks the current key."""
         return self.store.stale_index()

@@ -46,6 +46,7 @@ class DiskDriver:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
+        self.state_bytes = store.state_bytes
         self.post = self._housekeeping.post
         self.answers = self._housekeeping.done
         """Those to what was posted beside the log, until `take_answers`."""

@@ -21,8 +21,8 @@ STALE files lack the current key of the keyring. A server that starts with some,
 compacts until they are gone: that is how a key is rotated, and how encryption is turned on.
 
 THE LOG below S is not needed by this server. It is kept for followers that lag: `log_keep_bytes`
-of it always, up to `log_keep_bytes_max` while one that answers needs it, nothing while the disk is
-low. One member that is away for a day does not hold it (bugs E10), and one that receives the
+of it always, up to `log_keep_bytes_max` while one that answers needs it, and little while the disk
+is low. One member that is away for a day does not hold it (bugs E10), and one that receives the
 snapshot finds the log that goes on from it (bugs E7).
 """
 
@@ -51,6 +51,8 @@ RETRY_S = 5.0
 """After a compaction that a full disk ended, the next is tried this much later."""
 ROOM_S = 10.0
 """While the disk is low a compaction is begun this often, if anything was applied meanwhile."""
+_KEPT_PART = 4
+"""While the disk is low, the log kept for a follower is at most this part of what is free."""
 
 
 class CompactionPort(Protocol):
@@ -64,6 +66,9 @@ class CompactionPort(Protocol):
 
     def wants_cleaning(self) -> bool:
         """Whether another compaction, at the same index, would turn what is dead into room."""
+
+    def state_bytes(self) -> int:
+        """The size of the file that each compaction writes anew."""
 
     def stale_index(self) -> int:
         """The highest index of a file that lacks the current key; 0 if there is none."""
@@ -129,6 +134,20 @@ class CompactionPolicy:
             return True
         self._wanted = max(self._wanted, index)
         return False
+
+    def keep_room(self, free_bytes: int, *, is_low: bool) -> int:
+        """See to it that the next compaction fits on the disk; return the reserve that this takes.
+
+        All that was applied may have gone into records, so it is due early where room is short.
+        One that is under way is using its room: that is no reason to refuse commands.
+        """
+        config = self._config
+        if self._is_running and not is_low:
+            return config.reserve_bytes
+        reserve_bytes = config.reserve_beside(self._storage.state_bytes())
+        if self._applied_bytes >= free_bytes - reserve_bytes:
+            self._threshold = config.compaction_log_bytes
+        return reserve_bytes
 
     def _replace_stale(self, *, above: int) -> None:
         """Ask for one more compaction if a stale file reaches beyond an index.
@@ -243,11 +262,11 @@ class CompactionPolicy:
         if now < self._trim_at:
             return
         self._trim_at, self._cannot_roll = now + TRIM_S, False
-        self._trim(now, is_low=low_bytes is not None, sending=sending)
+        self._trim(now, low_bytes=low_bytes, sending=sending)
         if low_bytes is not None or self._may_be_unclean:
             self._clean()
 
-    def _trim(self, now: float, *, is_low: bool, sending: int | None) -> None:
+    def _trim(self, now: float, *, low_bytes: int | None, sending: int | None) -> None:
         start = self._raft.log.start_index
         if start >= self.index:
             return
@@ -256,8 +275,9 @@ class CompactionPolicy:
         needed = self._raft.reachable_match(now)
         if sending is not None:
             needed = sending if needed is None else min(needed, sending)
-        if is_low:
-            keep = keep_max = 0
+        if low_bytes is not None:
+            # Some is still kept, or each compaction would overtake a member that comes to help.
+            keep, keep_max = 0, min(max(keep, keep_max), low_bytes // _KEPT_PART)
         target = self._storage.trim_target(keep, max(keep, keep_max), needed)
         if target is not None and target > start:
             # Consensus first: what it does not know any more it does not read.

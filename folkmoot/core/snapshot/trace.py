@@ -74,3 +74,6 @@ class SnapshotTaken(TraceEvent):
 
     severity: ClassVar[str] = "info"
     index: int
+
+    def __str__(self) -> str:
+        return f"the snapshot is restored: this server has the state of entry {self.index}"

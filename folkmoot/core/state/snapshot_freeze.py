@@ -105,9 +105,8 @@ class Changes:
 
     @property
     def may_have_shrunk(self) -> bool:
-        """Whether a record is gone, or that of a resource has changed: its size is not known."""
-        changed = self._changed.values()
-        return any(not isinstance(thing, Session) for thing in changed)
+        """Whether the record of a resource is gone, or has changed: its size is not known."""
+        return any(kind == RecordKind.RESOURCE for kind, _ in self._changed)
 
     def freeze(self, index: int, log_time: int, core: bytes, trim: Trim) -> Freeze:
         """Begin a new period behind the entry `index`. O(1)."""

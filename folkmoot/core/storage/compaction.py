@@ -211,6 +211,7 @@ class Compaction:
             self._files.free_bytes(),
             self.log_bytes + self._store.state_bytes,
             merges=bool(self._segments),
+            state_bytes=self._store.state_bytes,
             stale=self._store.stale_among(self._old),
             pinned=self._store.pinned_among(self._old),
         )

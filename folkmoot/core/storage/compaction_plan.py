@@ -65,6 +65,7 @@ def to_rewrite(
     written_bytes: int,
     *,
     merges: bool,
+    state_bytes: int = 0,
     stale: Set[int] = frozenset(),
     pinned: Set[int] = frozenset(),
 ) -> set[int]:
@@ -77,7 +78,7 @@ def to_rewrite(
     stay on the disk until a reader is done, so on a low disk a copy of them would only take room.
     """
     room_bytes = max(0, free_bytes - config.log_room_bytes - written_bytes)
-    lacking_bytes = CLEAR_FACTOR * config.reserve_bytes - free_bytes
+    lacking_bytes = CLEAR_FACTOR * config.reserve_beside(state_bytes) - free_bytes
     spared = pinned if lacking_bytes > 0 else frozenset()
     chosen: set[int] = set()
     too_large: list[int] = []

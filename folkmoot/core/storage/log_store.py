@@ -289,10 +289,15 @@ class LogStore:
                 free_bytes,
                 snapshot.state_bytes,
                 merges=False,
+                state_bytes=snapshot.state_bytes,
                 stale=stale,
                 pinned=pinned,
             )
         )
+
+    def state_bytes(self) -> int:
+        """Return the size of the file that each compaction writes anew. Safe in any thread."""
+        return self.snapshot.state_bytes
 
     def stale_index(self) -> int:
         """Return the highest index of a file that lacks the current key, or 0. In any thread."""

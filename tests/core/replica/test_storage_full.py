@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Any
 
+import attrs
 import pytest
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
@@ -15,7 +16,7 @@ from folkmoot.core.replica.storage_full import HEARD_FOR_S, LOOK_BYTES, LOOK_S, 
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members
+from tests.core.members import STORAGE, Members
 from tests.core.replica.test_client_turns import Client
 
 LEADER, OTHER = NodeId(1), NodeId(2)
@@ -281,7 +282,7 @@ def test_the_message_names_the_server_its_room_its_reserve_and_what_to_do() -> N
 
 def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_proposed() -> None:
     """The frames that three servers had taken filled disks whose reserve was smaller than those."""
-    world = Members(3)
+    world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
     world.start()
     world.elect()
     leader = world.leader
@@ -290,7 +291,6 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     client.send(client.commands([["m", "map", 1, {}], "set", ["a", b"1"]]))
     world.until(lambda: client.answered == 1)
     leader.desk.free_bytes = lambda: 100  # the others have not heard of it
-    leader.replica.reserves.disk.reserve_bytes = 1000
     leader.replica.reserves._look_at = 0.0
     leader.replica.upkeep.look()
     resource = client.answers[1][0]
@@ -301,6 +301,17 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
         error[1] for _, _, _, errors in client.heard(FrameType.RESULTS) for error in errors or ()
     ]
     assert codes == ["storage_full"]
+
+
+def test_a_disk_is_low_sooner_beside_large_records() -> None:
+    world = Members(1, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
+    world.start()
+    member = world.elect()
+    member.files.capacity_bytes = 1 << 20
+    world.run(2 * LOOK_S)
+    assert member.replica.shortage(world.now) is None
+    member.desk.state_bytes = lambda: 1 << 20
+    world.until(lambda: member.replica.shortage(world.now))
 
 
 def test_entries_that_are_still_to_be_applied_count_as_if_each_made_a_lock() -> None:

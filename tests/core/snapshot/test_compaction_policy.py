@@ -63,6 +63,7 @@ class FakeStorage:
         self.asked: list[tuple[int, int, int | None]] = []
         self.target: int | None = None
         self.is_unclean = False
+        self.state_bytes = lambda: 0
         self.then: Callable[[int | None], None] = lambda _: None
 
     def boundary_from(self, index: int) -> int | None:
@@ -367,7 +368,8 @@ def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
         (70, 60, None, (100, 500, 60)),
         (50, 60, None, (100, 500, 50)),
         (None, 60, None, (100, 500, 60)),
-        (70, 60, 1000, (0, 0, 60)),
+        (70, 60, 1000, (0, 250, 60)),
+        (70, 60, 9000, (0, 500, 60)),
     ],
 )
 def test_what_is_kept_for_whom(
@@ -437,7 +439,7 @@ def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) 
         "session goes on": lambda: changes.touch_session(session),
     }[how]()
     bench.turn(11.0 + ROOM_S, low_bytes=20_000)
-    assert bench.policy.is_due is (how != "session goes on")
+    assert bench.policy.is_due is (how in ("changed", "deleted"))
 
 
 def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep() -> None:
@@ -456,6 +458,26 @@ def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep(
     bench.storage.rolled(True)
     bench.turn(11.2 + ROOM_S, low_bytes=20_000)
     assert bench.storage.frozen[-1].index == bench.index > left.index
+
+
+def test_the_reserve_has_room_for_the_records_that_a_compaction_writes_anew() -> None:
+    """Reproduces a disk full of lists on which no compaction fitted any more."""
+    bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
+    policy = bench.policy
+    bench.storage.state_bytes = lambda: 10_000
+    assert policy.keep_room(10**6, is_low=False) == 40_000, "the reserve itself has room for these"
+    bench.storage.state_bytes = lambda: 100_000
+    assert policy.keep_room(10**6, is_low=False) == 130_000
+    bench.freeze()
+    assert policy.keep_room(10**5, is_low=False) == 40_000, "it is being used"
+    assert policy.keep_room(10**5, is_low=True) == 130_000, "what is low does not flutter"
+    bench.storage.then(100_000)
+    bench.apply(5000)
+    policy.keep_room(135_001, is_low=False)
+    assert not policy.is_due
+    policy.keep_room(135_000, is_low=False)
+    assert policy.is_due, "later on the records may have grown by more than there is room for"
+    assert CONFIG.reserve_beside(100_000) == 0
 
 
 def test_a_disk_with_no_room_for_segments_is_spared_new_ones() -> None:
