@@ -175,12 +175,9 @@ class StorageConfig:
         """
         return 2 * self.segment_bytes
 
-    def reserve_beside(self, state_bytes: int) -> int:
-        """Return the reserve of a disk whose snapshot has a state file of this size.
-
-        Each compaction writes that file anew, beside the old one, so a large one adds to it.
-        """
-        beyond_bytes = max(state_bytes - self.reserve_bytes // 4, 0)
+    def reserve_beside(self, needed_bytes: int) -> int:
+        """Return the reserve of a disk on which the next compaction needs so much room."""
+        beyond_bytes = max(needed_bytes - self.reserve_bytes // 4, 0)
         return self.reserve_bytes and self.reserve_bytes + beyond_bytes
 
     def __attrs_post_init__(self) -> None:

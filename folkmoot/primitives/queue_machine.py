@@ -4,8 +4,9 @@ Pure: no I/O, no clock, no randomness. `queue.py` is the other half.
 
 An item is DELIVERED to one session at a time, under a fencing token, and gone once that has
 acknowledged it. It comes again when it is given back, or with the end of that session; after
-`attempts` deliveries it is DEAD, and kept apart. Of items with the same key, only the oldest is
-ready.
+`attempts` deliveries it is DEAD, and kept apart. A delivery to a session that was overdue, and ends
+with it, does not count: of workers that die together, one after the other gets the item. Of items
+with the same key, only the oldest is ready.
 
     commands   put(value, priority, delay_ms, key) -> id
                take(request, waits) -> DELIVERY, or one with token 0 where there is none
@@ -67,6 +68,8 @@ Told = tuple[int, bytes, int, str]
 """An item for operators: id, value, attempts, and why it is dead."""
 INLINE_BYTES_MAX = 2048
 """A longer value does not come with the event."""
+INLINE_COUNT_MAX = 256
+"""Nor does any to a session that works on more: events that it cannot keep would end it."""
 Delivery = tuple[int, int, int, bytes]
 NOTHING: Delivery = (0, 0, 0, b"")
 
@@ -118,6 +121,8 @@ class QueueMachine(Machine):
         """Why they are, by id, in the order in which they died."""
         self._delivered: dict[int, tuple[int, int, int]] = {}
         self._takers: dict[int, dict[int, int]] = {}
+        self._unheard: set[int] = set()
+        """Tokens of the deliveries to sessions that were overdue."""
         self._tokens = Tokens()
         self._waits: WaitList[bool] = WaitList()
         self._absent: set[int] = set()
@@ -323,8 +328,10 @@ class QueueMachine(Machine):
         context.worked(len(requests) + len(tokens))
         for token in tokens:
             context.note("lost", session, token)
-            item = self._take_back(token)
-            if self._is_spent(item):
+            is_unheard, item = token in self._unheard, self._take_back(token)
+            if is_unheard:
+                self._count(item, -1)
+            if self._is_spent(item) and not is_unheard:
                 self._bury(context, item, "the session of its worker has ended")
             else:
                 self._order.free(item)
@@ -381,11 +388,13 @@ class QueueMachine(Machine):
             [list(one) for one in self._dead.items()],
             [list(key) for key in self._waits.all],
             [self._size, self._attempts],
+            *sorted(self._unheard),
         ]
 
     def restore_remainder(self, data: Any) -> None:
         """Take what `remainder` gave."""
-        self._tokens.last, delivered, tried, dead, waits, limits = data
+        self._tokens.last, delivered, tried, dead, waits, limits, *unheard = data
+        self._unheard = set(unheard)
         self._size, self._attempts = limits
         for token, session, request, item in delivered:
             self._delivered[token] = session, request, item
@@ -474,8 +483,10 @@ class QueueMachine(Machine):
                 continue
             found = self._deliver(context, session, request, self._items[first])
             token, item, tries, value = found
-            inline = value if len(value) <= INLINE_BYTES_MAX else None
-            note = token, item, tries, inline
+            if context.is_overdue(session):
+                self._unheard.add(token)
+            are_few = len(self._takers[session]) <= INLINE_COUNT_MAX
+            note = token, item, tries, value if are_few and len(value) <= INLINE_BYTES_MAX else None
             context.publish(session, "grant", [request, token, note], keep=True)
 
     def _returned(self, context: Context, token: int) -> Item:
@@ -487,6 +498,7 @@ class QueueMachine(Machine):
 
     def _take_back(self, token: int) -> Item:
         session, request, item = self._delivered.pop(token)
+        self._unheard.discard(token)
         tokens = self._takers[session]
         del tokens[request]
         if not tokens:

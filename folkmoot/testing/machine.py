@@ -73,6 +73,8 @@ class MachineHarness:
         """As if all members knew the newest one. A lower one shows what old entries do."""
         self.epoch = 0
         """Raise it, and `index`, to see what the machine does in a restored cluster."""
+        self.overdue: set[int] = set()
+        """Sessions that have been silent for long."""
         self.thorough = thorough
         self.log = MachineLog(kind)
         self.config = dict(config or {})
@@ -243,6 +245,10 @@ class MachineHarness:
         """Say whether the session has not ended, and wants the request."""
         choice = session, request >> NUMBER_BITS
         return session not in self.ended and choice not in self.choices
+
+    def is_overdue(self, session: int) -> bool:
+        """Say whether the test has put the session into `overdue`."""
+        return session in self.overdue
 
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which of several requests was fulfilled."""
@@ -467,6 +473,10 @@ class _History:
             session = self.random.choice(self.sessions)
             self.story.append(f"session {session} does not read its events")
             self.both.cut(session)
+        elif chance < 0.08:
+            silent = {self.random.choice(self.sessions)}
+            self.story.append(f"sessions {silent} are overdue")
+            self.both.restored.overdue = self.both.continued.overdue = silent
         elif chance < 0.15:
             self.story.append("time passes")
             self.both.advance(self.random.randrange(20))

@@ -118,6 +118,9 @@ class Twin:
     def lives(self, session: int, request: int = 0) -> bool:
         return session in self.sessions
 
+    def is_overdue(self, session: int) -> bool:
+        raise AssertionError("nothing waits in Scratch")
+
     def fulfilled(self, session: int, request: int) -> None:
         raise AssertionError("nothing waits in Scratch")
 

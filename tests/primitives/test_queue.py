@@ -99,3 +99,48 @@ def test_work_goes_on_behind_outages_and_failures() -> None:
         await process
 
     simulate(main)
+
+
+def test_a_delivery_to_a_worker_that_was_dead_already_is_no_attempt() -> None:
+    """Reproduces an item that was set aside after it had gone from one dead session to the next."""
+    harness = queue(0, attempts=2)
+    for session in range(1, 6):
+        harness.command(session, "take", 1)
+    harness.overdue = {2, 3, 4}
+    harness.command(9, "put", b"")
+    for session in range(1, 5):
+        harness.restart()
+        harness.end(session)
+    assert [(one.session, one.payload[2][2]) for one in harness.take()][-1] == (5, 2)
+    harness.end(5)
+    assert len(harness.query(9, "dead", 0, 9)) == 1, "who was alive may have died of it"
+
+
+def test_workers_that_die_together_do_not_use_up_an_item() -> None:
+    seen: list[int] = []
+
+    async def worker() -> None:
+        async with folkmoot.open() as cluster, cluster.queue("q", attempts=2).take() as task:
+            seen.append(task.attempt)
+
+    async def main(simulation: Simulation) -> None:
+        workers = [simulation.start(worker) for _ in range(6)]
+        await simulation.sleep(3)
+        for one in workers:
+            simulation.kill(one)
+        async with folkmoot.open() as cluster:
+            await cluster.queue("q", attempts=2).put("pay")
+            with anyio.fail_after(60):
+                await worker()
+
+    simulate(main)
+    assert seen == [2]
+
+
+def test_many_deliveries_to_one_session_come_without_their_values() -> None:
+    """Reproduces a sound session that was ended, as it could not keep so many bytes of events."""
+    harness = MachineHarness(QueueMachine, thorough=False)
+    for request in range(1, queue_machine.INLINE_COUNT_MAX + 2):
+        harness.command(1, "take", request)
+        harness.command(2, "put", b"x")
+    assert [one.payload[2][3] for one in harness.take()][-2:] == [b"x", None]

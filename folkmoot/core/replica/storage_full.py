@@ -91,11 +91,16 @@ class Reserve:
     free_bytes: int | None = None
     """As the last look found it; None before the first, and where the system does not say."""
     shortage: Shortage | None = None
+    _margin_bytes: float = attrs.field(init=False)
+    """So much more ends a shortage. It goes by the setting, however the reserve grows."""
+
+    def __attrs_post_init__(self) -> None:
+        self._margin_bytes = (CLEAR_FACTOR - 1) * self.reserve_bytes
 
     def looked(self, free_bytes: int) -> ReserveChanged | None:
         """Take what a look found; return what has changed by it."""
         was_low = self.shortage is not None
-        is_low = free_bytes < self.reserve_bytes * (CLEAR_FACTOR if was_low else 1)
+        is_low = free_bytes < self.reserve_bytes + (self._margin_bytes if was_low else 0)
         self.free_bytes = free_bytes
         found = free_bytes, self.reserve_bytes, self.supply
         self.shortage = Shortage(self.node_id, *found) if is_low else None

@@ -182,8 +182,7 @@ class Upkeep:
         kept_bytes = replica.multiplexer.sessions.kept.size_bytes
         free_bytes = max(replica.storage.free_bytes() - 2 * kept_bytes, 0)
         disk, memory_bytes = replica.reserves.disk, replica.free_memory()
-        is_low = disk.shortage is not None
-        disk.reserve_bytes = replica.compacting.keep_room(free_bytes, is_low=is_low)
+        disk.reserve_bytes = replica.compacting.keep_room(free_bytes)
         coming = replica.raft.last_index - replica.multiplexer.index
         for changed in replica.reserves.looked(free_bytes, now, memory_bytes, coming):
             replica.trace(changed)

@@ -37,6 +37,7 @@ import attrs
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.raft import Configuration, Raft
+from folkmoot.core.snapshot.compaction_room import CompactionRoom
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
 from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKind
 from folkmoot.core.state.machine_faults import NotSaved
@@ -105,6 +106,7 @@ class CompactionPolicy:
         self._storage = storage
         self._applied_bytes = 0
         self._threshold = config.compaction_log_bytes
+        self._room = CompactionRoom(config, self._kept_bytes)
         self._wanted = 0
         self._is_running = False
         self._is_rolling = False
@@ -125,6 +127,7 @@ class CompactionPolicy:
 
     def applied(self, size_bytes: int) -> bool:
         """Note that so many bytes of log were applied; say whether that made a compaction due."""
+        self._room.applied(size_bytes)
         before, self._applied_bytes = self._applied_bytes, self._applied_bytes + size_bytes
         return before < self._threshold <= self._applied_bytes
 
@@ -135,19 +138,20 @@ class CompactionPolicy:
         self._wanted = max(self._wanted, index)
         return False
 
-    def keep_room(self, free_bytes: int, *, is_low: bool) -> int:
+    def keep_room(self, free_bytes: int) -> int:
         """See to it that the next compaction fits on the disk; return the reserve that this takes.
 
-        All that was applied may have gone into records, so it is due early where room is short.
-        One that is under way is using its room: that is no reason to refuse commands.
+        Where room is short it is due early, so that there is some for what comes meanwhile.
         """
-        config = self._config
-        if self._is_running and not is_low:
-            return config.reserve_bytes
-        reserve_bytes = config.reserve_beside(self._storage.state_bytes())
-        if self._applied_bytes >= free_bytes - reserve_bytes:
-            self._threshold = config.compaction_log_bytes
+        state_bytes = self._storage.state_bytes()
+        reserve_bytes = self._room.reserve(free_bytes, state_bytes, is_running=self._is_running)
+        if 2 * self._applied_bytes >= free_bytes - reserve_bytes:
+            self._threshold = self._config.compaction_log_bytes
         return reserve_bytes
+
+    @property
+    def _kept_bytes(self) -> int:
+        return self._multiplexer.sessions.kept.size_bytes
 
     def _replace_stale(self, *, above: int) -> None:
         """Ask for one more compaction if a stale file reaches beyond an index.
@@ -177,6 +181,7 @@ class CompactionPolicy:
         boundary = self._storage.boundary_from(index)
         if boundary == index:
             self._multiplexer.freeze()
+            self._room.frozen(self._kept_bytes)
             self._is_running = True
             self._applied_bytes = 0
             self._retry_at = None
@@ -232,6 +237,7 @@ class CompactionPolicy:
             self._retry_at = 0.0  # the next `tick` says when
             return
         self.index = index
+        self._room.compacted()
         self._retry_at = None
         self._may_be_unclean = True
         self._threshold = max(self._config.compaction_log_bytes, records_bytes)
@@ -305,7 +311,10 @@ class CompactionPolicy:
         segment that the log goes on in meanwhile, twice over: a disk that has none would stop the
         server, which it was to be spared.
         """
-        is_worth_it = not self._is_making_room or self._multiplexer.anything_died
+        has_shrunk = self._multiplexer.anything_died or self._room.was_acknowledged(
+            self._kept_bytes
+        )
+        is_worth_it = has_shrunk or not self._is_making_room
         enough = low_bytes >= self._config.log_room_bytes
         if is_worth_it and enough and self._applied_bytes:
             self._is_making_room = True
@@ -339,6 +348,7 @@ class CompactionPolicy:
         """Go on with a state that was restored from another server's snapshot."""
         self._multiplexer = multiplexer
         self.index = multiplexer.index
+        self._room = CompactionRoom(self._config, self._kept_bytes)
         self.is_stopped = self._is_running = False
         self._handed = self._retry_at = None
         self._applied_bytes = 0

@@ -289,6 +289,11 @@ class EntryContext(ReadContext):
         details = {"session": self.session, **details}
         self.audited.append(Audited(event, self.identity, details, self.index))
 
+    def is_overdue(self, session: int) -> bool:
+        """Whether a session has been silent for long (see `Context.is_overdue`)."""
+        found = self._sessions.get(session)
+        return found is None or 2 * (self.time - found.last_seen) > found.timeout_ms
+
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which choice was made (see `Context.fulfilled`)."""
         choice, found = request >> NUMBER_BITS, self._sessions.get(session)

@@ -134,6 +134,12 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def is_overdue(self, session: int) -> bool:
+        """Whether a session has been silent for half of its timeout, as a sound one never is. Its
+        client may be dead already.
+        """
+        ...
+
     def fulfilled(self, session: int, request: int) -> None:
         """Say that a request is fulfilled that `lives` was asked about: others may not be then."""
         ...

@@ -24,6 +24,7 @@ class MachineContext:
         "client_name",
         "fulfilled",
         "index",
+        "is_overdue",
         "lives",
         "note",
         "publish",
@@ -45,6 +46,7 @@ class MachineContext:
         self.accept = entry.accept
         self.client_name = entry.client_name
         self.lives = entry.lives
+        self.is_overdue = entry.is_overdue
         self.fulfilled = entry.fulfilled
         self.worked = entry.worked
         self.note = entry.note

@@ -78,7 +78,8 @@ def to_rewrite(
     stay on the disk until a reader is done, so on a low disk a copy of them would only take room.
     """
     room_bytes = max(0, free_bytes - config.log_room_bytes - written_bytes)
-    lacking_bytes = CLEAR_FACTOR * config.reserve_beside(state_bytes) - free_bytes
+    margin_bytes = (CLEAR_FACTOR - 1) * config.reserve_bytes
+    lacking_bytes = config.reserve_beside(state_bytes) + margin_bytes - free_bytes
     spared = pinned if lacking_bytes > 0 else frozenset()
     chosen: set[int] = set()
     too_large: list[int] = []

@@ -65,6 +65,12 @@ def test_while_both_are_low_the_disk_is_told_and_either_keeps_commands_out() -> 
     assert here.must_tell(1), "there is room again"
 
 
+def test_a_reserve_that_has_grown_takes_no_more_to_end_a_shortage() -> None:
+    disk = room(1000).disk
+    disk.reserve_bytes = 9000
+    assert [bool(disk.looked(free)) for free in (8999, 9249, 9250)] == [True, False, True]
+
+
 def test_without_a_reserve_nothing_is_low() -> None:
     here = room(0)
     assert here.looked(0, 0.0, 0) == []

@@ -465,19 +465,56 @@ def test_the_reserve_has_room_for_the_records_that_a_compaction_writes_anew() ->
     bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
     policy = bench.policy
     bench.storage.state_bytes = lambda: 10_000
-    assert policy.keep_room(10**6, is_low=False) == 40_000, "the reserve itself has room for these"
+    assert policy.keep_room(10**6) == 40_000, "the reserve itself has room for these"
     bench.storage.state_bytes = lambda: 100_000
-    assert policy.keep_room(10**6, is_low=False) == 130_000
+    assert policy.keep_room(10**6) == 130_000
     bench.freeze()
-    assert policy.keep_room(10**5, is_low=False) == 40_000, "it is being used"
-    assert policy.keep_room(10**5, is_low=True) == 130_000, "what is low does not flutter"
     bench.storage.then(100_000)
     bench.apply(5000)
-    policy.keep_room(135_001, is_low=False)
+    policy.keep_room(140_001)
     assert not policy.is_due
-    policy.keep_room(135_000, is_low=False)
+    policy.keep_room(140_000)
     assert policy.is_due, "later on the records may have grown by more than there is room for"
     assert CONFIG.reserve_beside(100_000) == 0
+
+
+def test_what_comes_during_a_compaction_does_not_take_its_room_nor_that_of_the_next() -> None:
+    """Reproduces writers that filled the disk while one ran, so that none fitted ever again."""
+    bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
+    policy = bench.policy
+    bench.storage.state_bytes = lambda: 100_000
+    bench.apply(120)  # with the freeze's 5000, as much as is ordinary
+    assert policy.keep_room(305_000) == 130_000
+    bench.freeze()
+    assert policy.keep_room(300_000 - 60_000) == 70_000, "what it has written it needs no more"
+    bench.apply(50_000)
+    assert policy.keep_room(300_000 - 60_000 - 50_000) == 120_000
+    bench.storage.then(None)
+    assert policy.keep_room(250_000) == 180_000
+    policy.tick(20.0, low_bytes=None, sending=None)
+    policy.tick(20.0 + RETRY_S, low_bytes=None, sending=None)
+    bench.storage.then(100_000)
+    assert policy.keep_room(250_000) == 180_000 - 5120
+
+
+def test_events_that_were_read_since_are_no_reserve_and_become_room() -> None:
+    """Reproduces a disk that stayed low after watchers had lagged."""
+    bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
+    kept = bench.log.mux.sessions.kept
+    bench.apply(10)
+    kept.size_bytes += 100_000
+    bench.storage.boundaries.append(bench.index)
+    for _ in range(2):
+        bench.turn(11.0, low_bytes=20_000)
+    bench.storage.state_bytes = lambda: 100_000
+    bench.storage.then(100_000)
+    assert bench.policy.keep_room(10**6) == 40_000
+    bench.apply(10)
+    bench.turn(11.0 + ROOM_S, low_bytes=20_000)
+    assert not bench.policy.is_due
+    kept.size_bytes -= 100_000
+    bench.turn(11.0 + 2 * ROOM_S, low_bytes=20_000)
+    assert bench.policy.is_due
 
 
 def test_a_disk_with_no_room_for_segments_is_spared_new_ones() -> None:
