@@ -1,7 +1,8 @@
 """RateLimiter: so many per second, or per hour, in all processes together.
 
 WHAT IT PROMISES. Within any time no more pass than the rate gives for it, and the burst. Time is
-log time, which stands still while there is no leader.
+log time, which stands still while there is no leader. Tasks of a process that stood still pass
+late, and then together.
 
 The machine behind it is in `rate_limiter_machine.py`.
 """

@@ -143,6 +143,9 @@ class Schedule(Held):
             except (TaskTimeout, TaskLost):
                 pass  # the job before runs; or this process stood still as it was its turn
             except ConditionFailed as error:
+                if error.data < round(due * 1000):  # it is not known yet whether a job runs
+                    await anyio.sleep(RETRY_S)
+                    continue
                 self._warn_of_clock(error.data / 1000, when.now())
             except PASSING:
                 await anyio.sleep(RETRY_S)

@@ -46,6 +46,10 @@ class ScheduleMachine(HeldMachine):
             raise ConditionFailed("this occurrence has fired, or a later one", self._fired_ms)
         if not context.lives(context.session, request):
             return 0  # another of several was granted before: see core/choice.py
+        holder = self._grants.holder
+        if not waits and holder is not None and context.is_overdue(holder.session):
+            # Passed over for a job that may be dead, it could never be caught up.
+            raise ConditionFailed("the job before may have died: fire again", self._fired_ms)
         token = self.claim(context, request, None if waits else 0)
         if not token and not waits:
             context.accept()
@@ -61,6 +65,13 @@ class ScheduleMachine(HeldMachine):
         if was_there and self._before[:2] == (context.session, request):
             self._fired_ms = self._before[2]
         return was_there
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """Take back a firing that has only waited: another process can run it."""
+        claim = self._grants.find(*self._before[:2])
+        if claim is not None and claim.session == session and not claim.token:
+            self._fired_ms = self._before[2]
+        super().session_ended(context, session)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Do nothing: an occurrence is of who has begun it."""

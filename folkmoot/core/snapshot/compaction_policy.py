@@ -143,8 +143,8 @@ class CompactionPolicy:
 
         Where room is short it is due early, so that there is some for what comes meanwhile.
         """
-        state_bytes = self._storage.state_bytes()
-        reserve_bytes = self._room.reserve(free_bytes, state_bytes, is_running=self._is_running)
+        sizes = free_bytes, self._storage.state_bytes(), self._kept_bytes
+        reserve_bytes = self._room.reserve(*sizes, is_running=self._is_running)
         if 2 * self._applied_bytes >= free_bytes - reserve_bytes:
             self._threshold = self._config.compaction_log_bytes
         return reserve_bytes

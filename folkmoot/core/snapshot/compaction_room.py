@@ -46,14 +46,20 @@ class CompactionRoom:
         self._log_bytes -= self._frozen_bytes
         self._frozen_bytes, self._saved_kept_bytes = 0, self._frozen_kept_bytes
 
-    def reserve(self, free_bytes: int, state_bytes: int, *, is_running: bool) -> int:
-        """Return the reserve beside a state file of that size; `is_running`: a compaction is."""
+    def reserve(
+        self, free_bytes: int, state_bytes: int, kept_bytes: int, *, is_running: bool
+    ) -> int:
+        """Return the reserve beside a state file of that size; `is_running`: a compaction is.
+
+        `kept_bytes` are not acknowledged now. They are weighed as memory, which is more than they
+        take in a file: so no more of them is left out than is reckoned with elsewhere.
+        """
         config = self._config
         if not is_running:
             self._idle_bytes = free_bytes
         written_bytes = max(self._idle_bytes - free_bytes, 0)
         ordinary_bytes = config.compaction_log_bytes + config.segment_bytes
-        needed_bytes = max(state_bytes - self._saved_kept_bytes, 0)
+        needed_bytes = max(state_bytes - min(self._saved_kept_bytes, kept_bytes), 0)
         needed_bytes += max(self._log_bytes - ordinary_bytes, 0)
         return config.reserve_beside(needed_bytes - written_bytes)
 

@@ -292,7 +292,14 @@ class EntryContext(ReadContext):
     def is_overdue(self, session: int) -> bool:
         """Whether a session has been silent for long (see `Context.is_overdue`)."""
         found = self._sessions.get(session)
-        return found is None or 2 * (self.time - found.last_seen) > found.timeout_ms
+        if found is None:
+            return True
+        # Log time does not tell for how long there was no leader, and a sign of life from before
+        # may come into the log afterwards.
+        elected_at = self._sessions.floor
+        if found.opened_at <= elected_at and self.time <= elected_at + found.timeout_ms:
+            return True
+        return 2 * (self.time - found.last_seen) > found.timeout_ms
 
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which choice was made (see `Context.fulfilled`)."""

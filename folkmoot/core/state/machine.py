@@ -135,8 +135,8 @@ class Context(QueryContext, Protocol):
         ...
 
     def is_overdue(self, session: int) -> bool:
-        """Whether a session has been silent for half of its timeout, as a sound one never is. Its
-        client may be dead already.
+        """Whether a session's client may have died, or given it up: it has been silent for half of
+        its timeout, or it has lived through an election less than a timeout ago.
         """
         ...
 

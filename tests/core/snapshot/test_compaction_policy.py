@@ -497,7 +497,7 @@ def test_what_comes_during_a_compaction_does_not_take_its_room_nor_that_of_the_n
     assert policy.keep_room(250_000) == 180_000 - 5120
 
 
-def test_events_that_were_read_since_are_no_reserve_and_become_room() -> None:
+def test_events_that_were_read_since_become_room() -> None:
     """Reproduces a disk that stayed low after watchers had lagged."""
     bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
     kept = bench.log.mux.sessions.kept
