@@ -137,6 +137,7 @@ HELD_BY = {
     "Timeouts": "tests/core/client/test_timeouts.py",
     "Traffic": "tests/sim/checks/reads.py",
     "CompactionPolicy": "tests/sim/checks/compaction.py",
+    "CompactionRoom": "tests/core/snapshot/test_compaction_policy.py",
     "SnapshotInstall": "tests/core/snapshot/test_leaders.py",
     "CommandRunner": "tests/core/state/test_multiplexer_faults.py",
     "EntryFrame": "tests/core/state/test_multiplexer_deadlines.py",

@@ -82,6 +82,7 @@ class _TrialContext:
     def __init__(self, entry: EntryContext) -> None:
         self.index = self.time = self.session = 0
         self.client_name, self.lives = entry.client_name, entry.lives
+        self.is_overdue = entry.is_overdue
         self.work = 0
         """Counted only for what is refused: a server that knows of a fault tries less."""
         self._entry = entry
