@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from unittest import mock
 
+import anyio
 import pytest
 
 from folkmoot.cli.processes import LocalServer, local_cluster
@@ -21,7 +22,16 @@ def test_a_server_that_has_joined_anew_has_its_new_id(
         local_cluster(nodes=3, data=str(tmp_path)) as cluster,
         mock.patch.object(LocalServer, "pid", 7),
     ):
-        cluster.servers[2].joined_as = 4
+        members = [
+            mock.Mock(node_id=node_id, client_address=address)
+            for node_id, address in zip((1, 2, 4), cluster.addresses, strict=True)
+        ]
+        look = mock.AsyncMock(return_value=mock.Mock(members=members))
+        with (
+            mock.patch("folkmoot.cli.members.look", look),
+            mock.patch.object(LocalServer, "running", True),
+        ):
+            anyio.run(cluster.wait_ready, 1.0)
         Teller(out, cluster, verbose=False).ready(leader)
     said = "\n".join(call.args[0] for call in out.line.call_args_list)
     assert "node 4  pid" in said

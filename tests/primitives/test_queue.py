@@ -144,3 +144,27 @@ def test_many_deliveries_to_one_session_come_without_their_values() -> None:
         harness.command(1, "take", request)
         harness.command(2, "put", b"x")
     assert [one.payload[2][3] for one in harness.take()][-2:] == [b"x", None]
+
+
+def test_a_lowered_limit_does_not_bury_what_only_a_dead_worker_was_given() -> None:
+    harness = queue(0, attempts=5)
+    for session in (1, 2):
+        harness.command(session, "take", 1)
+    harness.overdue = {2}
+    harness.command(9, "put", b"")
+    harness.end(1)
+    harness.command(9, "limit", None, 1)
+    harness.end(2)
+    assert harness.query(9, "describe")["ready"] == 1
+
+
+def test_nothing_is_kept_of_a_delivery_that_an_overdue_worker_has_done() -> None:
+    remainders = []
+    for overdue in (set(), {1}):
+        harness = queue(0)
+        harness.overdue = overdue
+        harness.command(1, "take", 1)
+        harness.command(9, "put", b"")
+        harness.command(1, "ack", harness.take()[0].payload[1])
+        remainders.append(harness.machine.remainder())
+    assert remainders[0] == remainders[1]

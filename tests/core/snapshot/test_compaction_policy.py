@@ -513,6 +513,7 @@ def test_events_that_were_read_since_become_room() -> None:
     bench.turn(11.0 + ROOM_S, low_bytes=20_000)
     assert not bench.policy.is_due
     kept.size_bytes -= 100_000
+    assert bench.policy.keep_room(10**6) == 130_000, "their weight may have hidden records"
     bench.turn(11.0 + 2 * ROOM_S, low_bytes=20_000)
     assert bench.policy.is_due
 

@@ -22,3 +22,5 @@ def test_a_session_is_overdue_for_a_timeout_after_an_election_whatever_is_heard_
     assert [is_overdue(600, silent_ms=ms) for ms in (500, 501)] == [False, True]
     state.sessions.floor = opened_at
     assert [is_overdue(ms, silent_ms=0) for ms in (0, 1000, 1001)] == [True, True, False]
+    state.sessions.floor = opened_at - 1
+    assert not is_overdue(0, silent_ms=0), "it was opened after the election"
