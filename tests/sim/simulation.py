@@ -64,6 +64,8 @@ ENTRY_S = 0.05
 """So much longer for each entry that a server lacks: some runs send them almost one by one."""
 COMPACTED_S = 40.0
 """So long after that no compaction is due or under way, and the log is trimmed."""
+STEPS_PER_ENTRY = 0.5
+"""So many steps longer for each entry that is not compacted yet: a step may take only two."""
 
 
 @attrs.frozen
@@ -304,7 +306,7 @@ class Simulation:
         patience_s = REST_TIMEOUTS * timeout_s
         patience_s += TRANSFER_S if self.options.compacts else catch_up_s
         self._demand_level(patience_s, timeout_s)
-        self._within(COMPACTED_S, self._is_compacted, "servers have not compacted their logs")
+        self._demand_compacted("servers have not compacted their logs")
         for member in self.members.values():
             self.checks.settled(member)
         if self.options.compacts:
@@ -330,11 +332,14 @@ class Simulation:
         for member in self.members.values():
             member.replica.compacting.want(member.multiplexer.index)
             member.wake()
-        self._within(
-            COMPACTED_S, self._is_compacted, "servers have not compacted all of their logs"
-        )
+        self._demand_compacted("servers have not compacted all of their logs")
         for member in self.members.values():
             self.checks.rested(member)
+
+    def _demand_compacted(self, otherwise: str) -> None:
+        entries = max(one.multiplexer.index - one.replica.compacting.index for one in self.up)
+        work_s = entries * STEPS_PER_ENTRY * self.options.step_s
+        self._within(COMPACTED_S + work_s, self._is_compacted, otherwise)
 
     def _within(self, limit_s: float, done: Callable[[], bool], otherwise: str) -> None:
         if not (done() or self.scheduler.run(self.scheduler.now + limit_s, done)):
