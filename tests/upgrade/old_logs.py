@@ -1,0 +1,96 @@
+"""Have a release write down what random logs do, for later ones to match (`test_old_logs.py`).
+
+    python -m tests.upgrade.old_logs tests/upgrade/VERSION.logs.xz
+
+The logs are those of simulated runs with all primitives. With each batch goes a digest of the whole
+state behind it: resources, deadlines, and sessions with their answers and events.
+"""
+
+from __future__ import annotations
+
+import lzma
+import sys
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from unittest import mock
+
+import attrs
+
+from folkmoot.core.batch import Batch, decode_batch
+from folkmoot.core.config import LimitsConfig, replicated_limits, with_replicated_limits
+from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.multiplexer import Applied, Multiplexer
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.transport.codec import pack, unpack
+from tests.sim.options import Options
+from tests.sim.simulation import simulate
+from tests.sim.watched import WatchedMultiplexer
+
+SEEDS = range(24)
+"""Each run uses a few of the primitives; together these use all."""
+DIGEST_BYTES = 4
+
+
+@attrs.frozen
+class OldLog:
+    """The committed batches of one run, and the digest of the state after each."""
+
+    limits: dict[str, int]
+    batches: list[bytes]
+    digests: list[bytes]
+
+    def first_difference(self) -> Batch | None:
+        """Return the first batch that leads to another state now than it did then."""
+        now = _digests(self.limits, self.batches)
+        for data, digest, found in zip(self.batches, self.digests, now, strict=True):
+            if found != digest:
+                return decode_batch(data)
+        return None
+
+
+def _digests(limits: dict[str, int], batches: Iterable[bytes]) -> Iterator[bytes]:
+    registry = Registry.of(BUILTIN_MACHINES)
+    state = Multiplexer(registry, with_replicated_limits(LimitsConfig(), limits))
+    for data in batches:
+        state.apply(decode_batch(data))
+        yield state.digest()[:DIGEST_BYTES]
+
+
+def record(seed: int) -> OldLog:
+    """Simulate a run in which clients die and stall, and keep its log."""
+    options = Options(
+        seed=seed,
+        duration_s=8.0,
+        primitive_rate=15.0,
+        across_rate=2.0,
+        client_crash_rate=0.3,
+        client_pause_rate=0.3,
+        abandon=0.1,
+        crash_rate=0.2,
+        policy_rate=2.0 if seed % 4 == 3 else 0.0,
+    )
+    committed: dict[int, bytes] = {}
+    apply = WatchedMultiplexer.apply
+
+    def keep(state: WatchedMultiplexer, batch: Batch) -> Applied:
+        committed.setdefault(batch.first_index, bytes(batch.data))
+        return apply(state, batch)
+
+    with mock.patch.object(WatchedMultiplexer, "apply", keep):
+        simulate(options)
+    limits, batches = replicated_limits(options.limits()), [*committed.values()]
+    return OldLog(limits, batches, [*_digests(limits, batches)])
+
+
+def save(path: Path, logs: Iterable[OldLog]) -> None:
+    """Write logs to a file."""
+    path.write_bytes(lzma.compress(pack([attrs.asdict(one) for one in logs])))
+
+
+def load(path: Path) -> list[OldLog]:
+    """Read what `save` wrote."""
+    return [OldLog(**one) for one in unpack(lzma.decompress(path.read_bytes()))]
+
+
+if __name__ == "__main__":
+    save(Path(sys.argv[1]), map(record, SEEDS))
