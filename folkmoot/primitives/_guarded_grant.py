@@ -565,11 +565,15 @@ class Guarded(Generic[G]):
             warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
+class WrongFunction(UsageError):
+    """`run` cannot call its function. Unlike what a job raises, that would be so each time."""
+
+
 async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
-    """Call and await a function that works under a grant. Raises UsageError where it is none."""
+    """Call and await a function that works under a grant. Raises WrongFunction if it is none."""
     answer = function(grant)
     if not isawaitable(answer):
-        raise UsageError(f"{function!r} returned {answer!r}: run() needs `async def`")
+        raise WrongFunction(f"{function!r} returned {answer!r}: run() needs `async def`")
     return await answer
 
 

@@ -41,6 +41,7 @@ from folkmoot.primitives._guarded_grant import (
     Guarded,
     Holding,
     Words,
+    WrongFunction,
     call_with,
     check_function,
 )
@@ -288,7 +289,7 @@ class Queue(Proxy, Generic[V]):
                 if task is None and not is_passing:
                     raise
                 if task is not None and not task.is_over_by(error):
-                    if ends_on_error or isinstance(error, UsageError):
+                    if ends_on_error or isinstance(error, WrongFunction):
                         raise
                     self._client.log_error(f"item {task.id} of {self!r}", error)
                 if is_passing:

@@ -19,12 +19,19 @@ import attrs
 from folkmoot.core.errors import (
     PASSING,
     ConditionFailed,
+    NotHeld,
     TaskLost,
     TaskTimeout,
     UsageError,
 )
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._guarded_grant import Grant, Holding, call_with, check_function
+from folkmoot.primitives._guarded_grant import (
+    Grant,
+    Holding,
+    WrongFunction,
+    call_with,
+    check_function,
+)
 from folkmoot.primitives._held import Held, Party, held_words
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives.schedule_machine import ScheduleMachine
@@ -35,6 +42,8 @@ if TYPE_CHECKING:
 LOOK_S = 30.0
 """So long it sleeps at a time: the clock may be set meanwhile."""
 RETRY_S = 1.0
+SOON_S = 0.05
+"""Where another process is about to begin, it asks again after this, and then ever later."""
 AHEAD_S = 60.0
 """A clock that is so far ahead is wrong."""
 
@@ -81,7 +90,7 @@ class ScheduleDescription:
     worker: Party | None
     """Who works for it."""
     waiting: int
-    """Occurrences that wait for the job before."""
+    """Processes that wait for the job before."""
 
 
 @instead(
@@ -99,7 +108,6 @@ class Schedule(Held):
 
     _words = attrs.evolve(
         held_words("schedule", TaskLost, TaskTimeout),
-        withdraw=ScheduleMachine.withdraw,
         outlives_its_client=False,
     )
 
@@ -140,23 +148,24 @@ class Schedule(Held):
             due = await _wait_until_due(when, due)
             try:
                 firing = await self._fire(due, waits=overlap)
-            except (TaskTimeout, TaskLost):
-                pass  # the job before runs; or this process stood still as it was its turn
+            except TaskTimeout:
+                pass  # the job before runs
             except ConditionFailed as error:
                 if error.data < round(due * 1000):  # it is not known yet whether a job runs
-                    await anyio.sleep(RETRY_S)
+                    await anyio.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
                     continue
                 self._warn_of_clock(error.data / 1000, when.now())
-            except PASSING:
+            except (*PASSING, TaskLost, NotHeld):
                 await anyio.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:
+                due = firing.due
                 try:
                     async with firing:
                         await call_with(function, firing)
                 except Exception as error:
                     if not firing.is_over_by(error):
-                        if ends_on_error or isinstance(error, UsageError):
+                        if ends_on_error or isinstance(error, WrongFunction):
                             raise
                         self._client.log_error(f"the job of {self!r} due at {due:.0f}", error)
             now = when.now()
@@ -201,4 +210,12 @@ class Schedule(Held):
             None if waits else 0,
             lambda _: resource.send(ScheduleMachine.fire, holding.request, *args),
         )
+        try:
+            when = self._when()
+            due = max(due, when.last(when.now()))  # others may have come while it waited
+            await resource.insist(ScheduleMachine.begin, holding.token, round(due * 1000)).wait()
+        except BaseException:
+            if holding.counts:
+                holding.let_go()
+            raise
         return Firing(holding, due)

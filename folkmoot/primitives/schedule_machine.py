@@ -3,10 +3,11 @@
 Pure: no I/O, no clock, no randomness. `schedule.py` is the other half.
 
 No server knows the time of day. A worker whose clock says that an occurrence is due proposes it, by
-its time in UTC; the first entry that does so fires it, and all others of the same time do nothing.
+its time in UTC, and is granted the schedule like a lock. The occurrence has fired only when the
+holder says that it begins: a grant may go to a session that is dead, or has been given up.
 
     commands   fire(request, due_ms, waits) -> token, or 0: it waits, or is passed over
-               forget()
+               begin(token, due_ms)     forget()
     queries    describe()
 """
 
@@ -36,42 +37,37 @@ class ScheduleMachine(HeldMachine):
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._fired_ms = 0
-        self._before: tuple[int, int, int] = 0, 0, 0
-        """Session and request of the last firing, and what had fired before."""
+        self._begun = 0
+        """The token of the last job that has begun."""
 
     @command
     def fire(self, context: Context, request: Request, due_ms: Index, waits: bool = False) -> int:
-        """Fire an occurrence. While the job before runs it is passed over, unless it `waits`."""
-        if due_ms <= self._fired_ms:
-            raise ConditionFailed("this occurrence has fired, or a later one", self._fired_ms)
+        """Ask to run an occurrence. While a job runs it is passed over, unless it `waits`."""
+        self._check_new(due_ms)
         if not context.lives(context.session, request):
             return 0  # another of several was granted before: see core/choice.py
-        holder = self._grants.holder
-        if not waits and holder is not None and context.is_overdue(holder.session):
-            # Passed over for a job that may be dead, it could never be caught up.
-            raise ConditionFailed("the job before may have died: fire again", self._fired_ms)
+        holder = None if waits else self._grants.holder
+        if holder and (holder.token != self._begun or context.is_overdue(holder.session)):
+            # Passed over for a job that never begins, or is dead, it could not be caught up.
+            raise ConditionFailed("it is not known whether a job runs: fire again", self._fired_ms)
         token = self.claim(context, request, None if waits else 0)
         if not token and not waits:
             context.accept()
-        self._before = context.session, request, self._fired_ms
-        self._fired_ms = due_ms
+            self._fired_ms = due_ms
         return token
 
     @command
-    @frees
-    def withdraw(self, context: Context, request: int) -> bool:
-        """Take a firing back whose job has not begun: it can fire again."""
-        was_there = super().withdraw(context, request)
-        if was_there and self._before[:2] == (context.session, request):
-            self._fired_ms = self._before[2]
-        return was_there
+    @frees  # what was granted is not to wait for room
+    def begin(self, context: Context, token: int, due_ms: Index) -> None:
+        """The holder begins the job of an occurrence: nobody will run that one again."""
+        self._held(context, token)
+        self._check_new(due_ms)
+        context.accept()
+        self._fired_ms, self._begun = due_ms, token
 
-    def session_ended(self, context: Context, session: int) -> None:
-        """Take back a firing that has only waited: another process can run it."""
-        claim = self._grants.find(*self._before[:2])
-        if claim is not None and claim.session == session and not claim.token:
-            self._fired_ms = self._before[2]
-        super().session_ended(context, session)
+    def _check_new(self, due_ms: int) -> None:
+        if due_ms <= self._fired_ms:
+            raise ConditionFailed("this occurrence has fired, or a later one", self._fired_ms)
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
         """Do nothing: an occurrence is of who has begun it."""
@@ -81,8 +77,7 @@ class ScheduleMachine(HeldMachine):
     def forget(self, context: Context) -> None:
         """Forget what has fired: where a clock was ahead, nothing else would for as long."""
         context.accept()  # it has no condition, so it refuses no transaction
-        if self._fired_ms:
-            self._fired_ms, self._before = 0, (0, 0, 0)
+        self._fired_ms = 0
 
     @query
     def describe(self, context: QueryContext) -> ScheduleState:
@@ -95,10 +90,9 @@ class ScheduleMachine(HeldMachine):
 
     def state(self) -> Any:
         """Return the last occurrence as well."""
-        return [self._fired_ms, *self._before, super().state()]
+        return [self._fired_ms, self._begun, super().state()]
 
     def load(self, data: Any) -> None:
         """Take what `state` gave."""
-        self._fired_ms, *before, grants = data
-        self._before = before[0], before[1], before[2]
+        self._fired_ms, self._begun, grants = data
         super().load(grants)

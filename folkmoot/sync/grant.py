@@ -27,6 +27,7 @@ from folkmoot.core.errors import FolkmootError, LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
+from folkmoot.primitives._guarded_grant import WrongFunction
 from folkmoot.sync.proxy import ClusterBase, Proxy, open_sessions
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
@@ -608,7 +609,7 @@ def call_under(
             if isawaitable(answer):
                 if iscoroutine(answer):
                     answer.close()
-                raise UsageError(
+                raise WrongFunction(
                     f"{function!r} is `async def`, which threads do not run: write `def`, or use "
                     "`folkmoot` in place of `folkmoot.sync`"
                 )

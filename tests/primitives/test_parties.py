@@ -14,7 +14,6 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.queue_machine import QueueMachine
-from folkmoot.primitives.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
 pytestmark = pytest.mark.anyio
@@ -289,15 +288,6 @@ async def test_a_lock_that_is_lost_while_others_are_entered_leaves_the_task_alon
     await cluster.lock("b").break_lock()
     await anyio.sleep(1)
     assert (await cluster.lock("a").describe()).holder is None
-
-
-def test_a_time_that_was_forgotten_does_not_come_back() -> None:
-    schedule = MachineHarness(ScheduleMachine)
-    schedule.command(1, "fire", 1, 1000, False)
-    schedule.command(2, "fire", 2, 1 << 50, True)
-    schedule.command(3, "forget")
-    schedule.command(2, "withdraw", 2)
-    schedule.command(1, "fire", 3, 2000, True)
 
 
 @simulated

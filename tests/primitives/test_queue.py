@@ -168,3 +168,25 @@ def test_nothing_is_kept_of_a_delivery_that_an_overdue_worker_has_done() -> None
         harness.command(1, "ack", harness.take()[0].payload[1])
         remainders.append(harness.machine.remainder())
     assert remainders[0] == remainders[1]
+
+
+def test_an_item_that_makes_its_job_misuse_the_library_only_fails() -> None:
+    """Else any producer could end all workers."""
+
+    async def worker() -> None:
+        async with folkmoot.open() as cluster:
+            jobs, seen = cluster.queue("q", attempts=1), cluster.counter_map("seen")
+            for key in (4711, "good"):
+                await jobs.put(key)
+            with anyio.move_on_after(5):
+                await jobs.run(lambda task: seen.add(task.value, 1))
+            assert [one.value for one in await jobs.dead()] == [4711]
+            assert await seen.get("good") == 1
+            await jobs.put("more")
+            with anyio.fail_after(5), pytest.raises(folkmoot.UsageError, match="async def"):
+                await jobs.run(print)  # type: ignore[arg-type]
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(worker)
+
+    simulate(main)

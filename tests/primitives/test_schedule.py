@@ -11,21 +11,24 @@ from folkmoot.primitives.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
 
-def test_an_occurrence_whose_process_only_waited_can_be_fired_again() -> None:
+def test_an_occurrence_has_fired_once_its_job_begins() -> None:
     harness = MachineHarness(ScheduleMachine)
-    assert harness.command(1, "fire", 1, 100, True)
-    assert not harness.command(2, "fire", 1, 200, True)
-    harness.end(2)
-    assert not harness.command(3, "fire", 1, 200, True)
+    assert harness.command(1, "fire", 1, 100)
+    with pytest.raises(ConditionFailed, match="fire again"):
+        harness.command(2, "fire", 1, 100)
     harness.end(1)
-    harness.end(3)
-    with pytest.raises(ConditionFailed, match="has fired"):  # its job had begun
-        harness.command(4, "fire", 1, 200, True)
+    harness.command(2, "begin", harness.command(2, "fire", 2, 100), 100)
+    harness.restart()
+    assert not harness.command(3, "fire", 1, 200), "passed over"
+    harness.command(2, "withdraw", 2)  # as after a transaction of unknown outcome
+    for due_ms in (100, 200):
+        with pytest.raises(ConditionFailed, match="has fired"):
+            harness.command(3, "fire", 2, due_ms)
 
 
 def test_an_occurrence_is_not_passed_over_for_a_job_that_may_be_dead() -> None:
     harness = MachineHarness(ScheduleMachine)
-    harness.command(1, "fire", 1, 100)
+    harness.command(1, "begin", harness.command(1, "fire", 1, 100), 100)
     harness.overdue = {1}
     with pytest.raises(ConditionFailed, match="fire again"):
         harness.command(2, "fire", 1, 200)
@@ -59,3 +62,83 @@ def test_what_was_missed_is_caught_up_after_all_went_down_during_a_job() -> None
 
     simulate(main)
     assert [round(due - ran[0]) for due in ran] == [0, 100]
+
+
+async def work(ran: list[float], job_s: float = 0.0, **how: bool) -> None:
+    """Run a schedule of each minute; only the first job takes time."""
+
+    async def job(firing: folkmoot.Firing) -> None:
+        ran.append(firing.due)
+        await anyio.sleep(job_s if len(ran) == 1 else 0)
+
+    async with folkmoot.open() as cluster:
+        await cluster.schedule("s", every=60).run(job, **how)
+
+
+async def until(simulation: Simulation, moment: float) -> None:
+    await simulation.sleep(moment - anyio.current_time())
+
+
+@pytest.mark.parametrize("overlap", [False, True])
+def test_an_outage_that_begins_just_before_an_occurrence_delays_it(overlap: bool) -> None:
+    """The old leader takes `fire`, which commits later, for a session that was given up."""
+    ran: list[float] = []
+
+    async def main(simulation: Simulation) -> None:
+        for _ in range(3):
+            simulation.start(lambda: work(ran, overlap=overlap))
+        await until(simulation, 59.9)
+        for server in {1, 2, 3} - {simulation.leader}:
+            simulation.partition(server, seconds=6)
+        await until(simulation, 130)
+
+    simulate(main)
+    assert ran == [60, 120]
+
+
+def test_an_occurrence_that_is_granted_to_a_dead_process_is_run_by_another() -> None:
+    ran: list[float] = []
+
+    async def main(simulation: Simulation) -> None:
+        simulation.start(lambda: work(ran, 80, overlap=True))
+        await until(simulation, 65)
+        second = simulation.start(lambda: work(ran, overlap=True))
+        await until(simulation, 139)
+        simulation.kill(second)
+        await until(simulation, 170)
+
+    simulate(main)
+    assert ran == [60, 120]
+
+
+def test_behind_a_long_job_only_the_last_occurrence_runs() -> None:
+    ran: list[float] = []
+
+    async def main(simulation: Simulation) -> None:
+        for _ in range(3):
+            simulation.start(lambda: work(ran, 200, overlap=True))
+        await until(simulation, 310)
+
+    simulate(main)
+    assert ran == [60, 240, 300]
+
+
+def test_a_job_that_misuses_the_library_does_not_end_the_schedule() -> None:
+    ran: list[float] = []
+
+    async def job(firing: folkmoot.Firing) -> None:
+        ran.append(firing.due)
+        raise folkmoot.TooLarge("the report has grown")
+
+    async def worker() -> None:
+        async with folkmoot.open() as cluster:
+            with anyio.move_on_after(130):
+                await cluster.schedule("s", every=60).run(job)
+            with anyio.fail_after(130), pytest.raises(folkmoot.UsageError, match="async def"):
+                await cluster.schedule("s", every=60).run(print)  # type: ignore[arg-type]
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(worker)
+
+    simulate(main)
+    assert ran == [60, 120]

@@ -14,6 +14,7 @@ def operations(random: Random, number: int) -> list[Operation]:
     return [
         ("forget", []),
         *[("fire", [request, number + random.randrange(3), random.random() < 0.5])] * 3,
+        *[("begin", [number, number + random.randrange(3)])] * 2,
         *[("release", [number])] * 2,
         ("extend", [number, 9]),
         ("withdraw", [request]),
@@ -51,10 +52,11 @@ class StopWorking(Exception):
 
 TABLE = Table(
     operations=operations,
-    frees={"release", "extend", "withdraw", "unsubscribe"},
+    frees={"begin", "release", "extend", "withdraw", "unsubscribe"},
     filling=[("fire", [1, int, True])],
     idle=[
         ("fire", [1, 0]),
+        ("begin", [1, 1]),
         ("forget", []),
         ("release", [1]),
         ("extend", [1, 9]),

@@ -138,7 +138,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
 
 
 def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
-    for call in resource.effective(FENCED, "extend", "proclaim"):
+    for call in resource.effective(FENCED, "extend", "proclaim", "begin"):
         if call.args[0] in claims:
             part.add(call, _holds, call.args[0])
     # An heir is listed as the holder before one of its tasks has claimed the grant.
@@ -158,20 +158,12 @@ def _fire(fired_ms: int, due_ms: int) -> Iterator[int]:
         yield due_ms
 
 
-def _unfire(fired_ms: int, due_ms: int) -> Iterator[int]:
-    yield 0 if fired_ms == due_ms else fired_ms
-
-
 def schedule(resource: Resource) -> Iterator[Part]:
-    """Runs exclude one another, and each occurrence fires once unless it is withdrawn."""
+    """Runs exclude one another, and each occurrence is begun once."""
     yield from holders(resource)
     part = Part("occurrences", [0], "fired up to {} ms".format)
-    fired = {(call.session, call.args[0]): call for call in resource.effective("fire")}
-    for call in filter(_token, fired.values()):
+    for call in resource.effective("begin"):
         part.add(call, _fire, call.args[1])
-    for call in resource.effective("withdraw"):
-        if call.output and (firing := fired.get((call.session, call.args[0]))):
-            part.add(call, _unfire, firing.args[1])
     for call in resource.effective("forget", DELETED):
         part.add(call, becomes, 0)
     yield part
