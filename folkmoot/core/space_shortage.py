@@ -26,7 +26,8 @@ _MESSAGES = {
     Supply.DISK: (
         "not applied: {free} bytes are free on the disk of server {server}, which leads, and its "
         "reserve is {reserve} (storage.reserve_bytes); free space on that disk, or delete what is "
-        "not needed: deletes, releases and reads go on"
+        "not needed: releases, reads and deletes go on (one that names a large value may have to "
+        "be tried again)"
     ),
     Supply.MEMORY: (
         "not applied: server {server}, which leads, can take {free} more bytes of memory, and its "
@@ -44,6 +45,8 @@ class Shortage:
     free_bytes: int
     reserve_bytes: int
     supply: Supply = Supply.DISK
+    is_spent: bool = attrs.field(default=False, eq=False)
+    """It is low by more than a quarter of the setting. Other servers are not told this."""
 
     def message(self) -> str:
         """What a client is told whose command is refused."""

@@ -159,7 +159,6 @@ class Schedule(Held):
                 await anyio.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:
-                due = firing.due
                 try:
                     async with firing:
                         await call_with(function, firing)

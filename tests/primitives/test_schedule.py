@@ -115,12 +115,34 @@ def test_behind_a_long_job_only_the_last_occurrence_runs() -> None:
     ran: list[float] = []
 
     async def main(simulation: Simulation) -> None:
-        for _ in range(3):
-            simulation.start(lambda: work(ran, 200, overlap=True))
+        simulation.start(lambda: work(ran, 200, overlap=True))
+        await until(simulation, 65)
+        simulation.start(lambda: work(ran, overlap=True))  # it waits from 120 on
         await until(simulation, 310)
 
     simulate(main)
     assert ran == [60, 240, 300]
+
+
+@pytest.mark.parametrize("error", [folkmoot.TaskLost, folkmoot.NotHeld])
+def test_a_grant_that_is_lost_before_the_job_begins_is_asked_for_again(
+    error: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ran: list[float] = []
+    fire, errors = folkmoot.Schedule._fire, [error("the process stood still")]
+
+    async def lose_once(self: folkmoot.Schedule, due: float, *, waits: bool) -> folkmoot.Firing:
+        if errors:
+            raise errors.pop()
+        return await fire(self, due, waits=waits)
+
+    async def main(simulation: Simulation) -> None:
+        simulation.start(lambda: work(ran))
+        await until(simulation, 70)
+
+    monkeypatch.setattr(folkmoot.Schedule, "_fire", lose_once)
+    simulate(main)
+    assert ran == [60]
 
 
 def test_a_job_that_misuses_the_library_does_not_end_the_schedule() -> None:

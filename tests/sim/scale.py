@@ -14,6 +14,7 @@ from folkmoot.core.session import congestion, pipeline
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
+from folkmoot.core.snapshot import sender as snapshot_sender
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.storage import compaction, snapshot_output
 from tests.low_bounds import LIMITS, PORTIONS, lowered
@@ -27,6 +28,7 @@ def scaled(options: Options) -> Iterator[None]:
         (compacting, "SLICE_BYTES", options.slice_bytes),
         (compacting, "RETRY_S", 1.0),
         (snapshot_receiver, "PAUSE_S", 1.0),
+        (snapshot_sender, "REST_S", 0.5),
         (session_delivery, "FRAME_BYTES", options.frame_bytes),
         (reading, "FRAME_BYTES", options.frame_bytes),
         (client_output, "PULL_BYTES", 2 * options.frame_bytes),

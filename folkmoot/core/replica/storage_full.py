@@ -12,7 +12,9 @@ sessions and ticks go on, and so does whatever is on its way: that is what the r
 what is freed on the disk becomes room by compaction, which needs some itself.
 
 What a server has taken from its clients before may be more than the reserve. So the leader looks at
-it again when it proposes it, its own and what others forward, and puts markers there, too.
+it again when it proposes it, its own and what others forward, and puts markers there, too. Once a
+quarter of the disk's reserve is SPENT it also does so for large commands that free, such as one
+that names a value to remove: their log would take the room of the compaction that they need.
 
 The leader alone decides, as all that is written comes from it: it tells the others. A server that
 hears nothing more takes the leader to have room again, and a new leader looks at its own: so a lost
@@ -46,6 +48,7 @@ from folkmoot.core.space_shortage import CLEAR_FACTOR, Shortage, Supply
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
+from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.multiplexer import Multiplexer
@@ -58,6 +61,8 @@ ENTRY_BYTES = 4 << 10
 """Memory that an entry may take when it is applied, whatever its size: as much as a new lock."""
 HEARD_FOR_S = 5 * LOOK_S
 """So long the leader's word holds. It repeats it at every look."""
+SMALL_BYTES_MAX = 1 << 10
+"""While the reserve is spent, no command with larger arguments is taken."""
 
 
 @attrs.frozen
@@ -103,7 +108,8 @@ class Reserve:
         is_low = free_bytes < self.reserve_bytes + (self._margin_bytes if was_low else 0)
         self.free_bytes = free_bytes
         found = free_bytes, self.reserve_bytes, self.supply
-        self.shortage = Shortage(self.node_id, *found) if is_low else None
+        is_spent = free_bytes < self.reserve_bytes - self._margin_bytes
+        self.shortage = Shortage(self.node_id, *found, is_spent) if is_low else None
         return ReserveChanged(is_low, *found) if is_low != was_low else None
 
 
@@ -209,7 +215,13 @@ def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
     session = state.sessions.get(COMMANDS_HEADER.unpack_from(group.payload)[0])
     opened = {} if session is None else session.opened
     is_freeing = partial(state.directory.is_freeing, opened=opened, opening=set(), may_come=True)
-    taken = sift(group, shortage, is_freeing, is_new=False)
+    is_spent = shortage.is_spent and shortage.supply is Supply.DISK
+
+    def is_taken(operation: list[object]) -> bool:
+        is_too_large = is_spent and len(pack(operation[2])) > SMALL_BYTES_MAX
+        return not is_too_large and is_freeing(operation)
+
+    taken = sift(group, shortage, is_taken, is_new=False)
     assert taken is not None, "all of a frame was refused that was taken before"
     return taken
 

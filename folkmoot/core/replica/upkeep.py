@@ -248,9 +248,7 @@ class Upkeep:
                 replica.trace(failed)
         shortage = replica.reserves.disk.shortage
         if shortage is not None or compacting.wants_tick(now):
-            low_bytes = None if shortage is None else shortage.free_bytes
-            sending = replica.snapshots.sender.oldest
-            compacting.tick(now, low_bytes=low_bytes, sending=sending)
+            compacting.tick(now, low=shortage, sending=replica.snapshots.sender.oldest)
 
     def _go_over(self, state: Multiplexer) -> None:
         """Serve from a state that another server's snapshot brought.

@@ -40,6 +40,7 @@ from folkmoot.core.raft import Configuration, Raft
 from folkmoot.core.snapshot.compaction_room import CompactionRoom
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
 from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKind
+from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.machine_faults import NotSaved
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.transport.codec import pack, unpack
@@ -250,29 +251,28 @@ class CompactionPolicy:
         """Whether `tick` has anything to do while the disk is not low."""
         return now >= self._trim_at or self._retry_at is not None or self._is_making_room
 
-    def tick(self, now: float, *, low_bytes: int | None, sending: int | None) -> None:
+    def tick(self, now: float, *, low: Shortage | None, sending: int | None) -> None:
         """Give log up that is not needed, and have room made where the disk is low.
 
-        `low_bytes` are free if it is (None: it is not), `sending` is what the oldest snapshot under
-        way speaks for.
+        `low` is None unless it is; `sending` is what the oldest snapshot under way speaks for.
         """
         if self.is_stopped:
             return
-        if low_bytes is None:
+        if low is None:
             self._is_making_room = False
         elif now >= self._room_at and not self._is_running:
             self._room_at = now + ROOM_S
-            self._make_room(low_bytes)
+            self._make_room(low.free_bytes)
         if self._retry_at is not None and now >= self._retry_at:
             self._try_again(now)
         if now < self._trim_at:
             return
         self._trim_at, self._cannot_roll = now + TRIM_S, False
-        self._trim(now, low_bytes=low_bytes, sending=sending)
-        if low_bytes is not None or self._may_be_unclean:
+        self._trim(now, low=low, sending=sending)
+        if low is not None or self._may_be_unclean:
             self._clean()
 
-    def _trim(self, now: float, *, low_bytes: int | None, sending: int | None) -> None:
+    def _trim(self, now: float, *, low: Shortage | None, sending: int | None) -> None:
         start = self._raft.log.start_index
         if start >= self.index:
             return
@@ -281,9 +281,10 @@ class CompactionPolicy:
         needed = self._raft.reachable_match(now)
         if sending is not None:
             needed = sending if needed is None else min(needed, sending)
-        if low_bytes is not None:
-            # Some is still kept, or each compaction would overtake a member that comes to help.
-            keep, keep_max = 0, min(max(keep, keep_max), low_bytes // _KEPT_PART)
+        if low is not None:
+            # Some is still kept: a member that restarts may have no room for the whole state.
+            keep_max = min(max(keep, keep_max), low.free_bytes // _KEPT_PART)
+            keep = 0 if low.is_spent else min(keep, keep_max)
         target = self._storage.trim_target(keep, max(keep, keep_max), needed)
         if target is not None and target > start:
             # Consensus first: what it does not know any more it does not read.

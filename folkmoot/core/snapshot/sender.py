@@ -41,6 +41,10 @@ OFFER_S = 0.5
 """An offer is repeated this often until it is taken up."""
 SILENCE_S = 10.0
 """A follower that asks for nothing any more for so long is not being sent anything."""
+REST_S = 5.0
+"""A follower that took no offer up gets none for so long. It may have no room for the snapshot,
+and on a low disk that can shrink only while nobody has its files pinned.
+"""
 ASKS_MAX = 32
 """Chunks that one follower may ask for at once; more are not answered, and asked for again."""
 
@@ -85,6 +89,7 @@ class SnapshotSender:
         self._send = send
         self._tell = tell
         self._sendings: dict[NodeId, Sending] = {}
+        self._rests_until: dict[NodeId, float] = {}
         self._is_opening = False
         self._opened: ArchiveReader | None = None
         """Opened, and no follower's yet."""
@@ -122,7 +127,10 @@ class SnapshotSender:
         for peer, one in list(self._sendings.items()):
             if now >= one.silent_at or not self._raft.needs_snapshot(peer):
                 self._drop(peer)
-        below = self._raft.followers_below_log()
+            if now >= one.silent_at and one.asked_at == -math.inf:
+                self._rests_until[peer] = now + REST_S
+        self._rests_until = {peer: at for peer, at in self._rests_until.items() if now < at}
+        below = [one for one in self._raft.followers_below_log() if one not in self._rests_until]
         for peer in below:
             self._offer(peer, now)
         awaited = self._raft.followers_awaited()

@@ -309,6 +309,30 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     assert codes == ["storage_full"]
 
 
+@pytest.mark.parametrize(
+    ("disk", "memory", "left"), [(50_000, None, 0), (48_000, None, 1), (1 << 30, 100, 0)]
+)
+def test_large_commands_that_free_do_not_use_up_the_reserve(
+    disk: int, memory: int | None, left: int
+) -> None:
+    """Reproduces servers that `list.remove(value)` stopped for good, as it filled their disks."""
+    world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
+    world.start()
+    leader = world.elect()
+    client = Client(world, next(one for one in world.up if one is not leader).node_id)
+    keys = "small", "x" * 1100
+    client.send(client.commands(*([["m", "map", 1, {}], "set", [key, b"1"]] for key in keys)))
+    world.until(lambda: client.answered == 2)
+    leader.desk.free_bytes = lambda: disk
+    leader.replica.free_memory = lambda: memory
+    world.run(2 * LOOK_S)
+    resource = client.answers[1][0]
+    client.send(client.commands(*([resource, "delete", [key]] for key in keys)))
+    world.until(lambda: client.answered == 4)
+    assert leader.replica.shortage(world.now)
+    assert leader.replica.multiplexer.query(0, [resource, "size", []]) == left
+
+
 def test_a_disk_is_low_sooner_beside_large_records() -> None:
     world = Members(1, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
     world.start()

@@ -15,6 +15,7 @@ from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, TRIM_S, CompactionPolicy
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
 from folkmoot.core.snapshot_data import Frozen, RecordKind
+from folkmoot.core.space_shortage import Shortage
 from tests.core.scratch import Client, Log
 
 CONFIG = StorageConfig(
@@ -122,7 +123,8 @@ class Bench:
             self.policy.look()
         if self.policy.is_slicing:
             self.policy.slice()
-        self.policy.tick(now, low_bytes=low_bytes, sending=sending)
+        low = None if low_bytes is None else Shortage(1, low_bytes, 0)
+        self.policy.tick(now, low=low, sending=sending)
 
     def freeze(self) -> Frozen:
         """Bring it to a boundary with enough applied, and to hand over."""
@@ -368,8 +370,9 @@ def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
         (70, 60, None, (100, 500, 60)),
         (50, 60, None, (100, 500, 50)),
         (None, 60, None, (100, 500, 60)),
-        (70, 60, 1000, (0, 250, 60)),
-        (70, 60, 9000, (0, 500, 60)),
+        (None, None, 200, (50, 50, None)),
+        (70, 60, 1000, (100, 250, 60)),
+        (70, 60, 9000, (100, 500, 60)),
     ],
 )
 def test_what_is_kept_for_whom(
@@ -382,6 +385,12 @@ def test_what_is_kept_for_whom(
     bench.raft.reachable = reachable
     bench.turn(10.0, low_bytes=low, sending=sending)
     assert bench.storage.asked[0] == expected
+
+
+def test_on_a_disk_whose_reserve_is_spent_log_is_kept_only_for_who_answers() -> None:
+    bench = compacted()
+    bench.policy.tick(10.0, low=Shortage(1, 1000, 9000, is_spent=True), sending=None)
+    assert bench.storage.asked[0] == (0, 250, None)
 
 
 def test_no_less_is_kept_at_most_than_always() -> None:
@@ -491,8 +500,8 @@ def test_what_comes_during_a_compaction_does_not_take_its_room_nor_that_of_the_n
     assert policy.keep_room(300_000 - 60_000 - 50_000) == 120_000
     bench.storage.then(None)
     assert policy.keep_room(250_000) == 180_000
-    policy.tick(20.0, low_bytes=None, sending=None)
-    policy.tick(20.0 + RETRY_S, low_bytes=None, sending=None)
+    policy.tick(20.0, low=None, sending=None)
+    policy.tick(20.0 + RETRY_S, low=None, sending=None)
     bench.storage.then(100_000)
     assert policy.keep_room(250_000) == 180_000 - 5120
 

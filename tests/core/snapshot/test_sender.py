@@ -14,7 +14,7 @@ from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.frames import Ask, Chunk, Offer, SnapshotMessage
 from folkmoot.core.snapshot.jobs import ArchivePort, CloseArchive, Job, OpenArchive, ReadArchive
-from folkmoot.core.snapshot.sender import ASKS_MAX, SILENCE_S, SnapshotSender
+from folkmoot.core.snapshot.sender import ASKS_MAX, REST_S, SILENCE_S, SnapshotSender
 from folkmoot.core.types import NodeId
 
 TERM = 3
@@ -160,6 +160,20 @@ def test_where_the_log_goes_on_from_it_no_more_the_snapshot_of_now_is_offered() 
     (warning,) = map(str, leader.told)
     assert warning.startswith("member 2 had 0 of")
     assert "raise storage.transfer_bytes_per_s" in warning
+
+
+@pytest.mark.parametrize("has_asked", [False, True])
+def test_files_are_let_go_for_a_while_where_no_offer_is_taken_up(has_asked: bool) -> None:
+    """Reproduces a leader whose disk stayed full, pinned for a follower that had no room."""
+    leader = Leader(TWO)
+    leader.turns(1.0)
+    if has_asked:
+        leader.ask(TWO, 0, 1.0)
+    for now in (1.0 + SILENCE_S, 0.9 + SILENCE_S + REST_S):
+        leader.turns(now)
+        assert bool(leader.open) is has_asked
+    leader.turns(1.0 + SILENCE_S + REST_S)
+    assert leader.open
 
 
 def test_no_more_is_read_for_one_follower_than_the_bound() -> None:
