@@ -316,7 +316,8 @@ def test_large_commands_that_free_do_not_use_up_the_reserve(
     disk: int, memory: int | None, left: int
 ) -> None:
     """Reproduces servers that `list.remove(value)` stopped for good, as it filled their disks."""
-    world = Members(3, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 16))
+    storage = attrs.evolve(STORAGE, reserve_bytes=1 << 16, memory_reserve_bytes=1 << 16)
+    world = Members(3, storage=storage)
     world.start()
     leader = world.elect()
     client = Client(world, next(one for one in world.up if one is not leader).node_id)
