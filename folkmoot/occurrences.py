@@ -72,7 +72,8 @@ class Cron(_Clock):
     def _next(self, moment: float, *, reverse: bool) -> float:
         begin = datetime.fromtimestamp(moment, self._zone)
         if reverse and begin.fold:  # later times of day have been there already
-            begin = datetime.fromtimestamp(moment + 3600, self._zone)
+            repeated_s = begin.timestamp() - begin.replace(fold=0).timestamp()
+            begin = datetime.fromtimestamp(moment + repeated_s, self._zone)
         for found in self._make(self._expression, begin, reverse=reverse):
             # In the hour that is repeated when clocks are put back, a later time may be past.
             if found.timestamp() < moment if reverse else found.timestamp() > moment:

@@ -72,5 +72,10 @@ def test_the_last_is_found_in_the_repeated_hour() -> None:
     assert Cron("30 2 * * *", "Europe/Berlin").last(second_0210) == second_0210 - 40 * 60
 
 
+def test_the_last_is_found_where_two_hours_are_repeated() -> None:
+    second_0110 = datetime(2026, 10, 25, 1, 10, tzinfo=UTC).timestamp()
+    assert Cron("30 2 * * *", "Antarctica/Troll").last(second_0110) == second_0110 - 40 * 60
+
+
 def test_the_last_is_not_ahead_by_a_part_of_a_second() -> None:
     assert Cron("* * * * * *").last(100.5) == 100

@@ -340,22 +340,23 @@ def cron(
         raise click.UsageError("give a cron expression, in quotes, and a command")
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
-        class ToldToEnd(Exception):
-            pass
+        import anyio
+
+        running = anyio.CancelScope()
 
         async def job(firing: Any) -> None:
-            code = await run(
-                {"FOLKMOOT_DUE": str(int(firing.due)), "FOLKMOOT_TOKEN": str(firing.token)}
-            )
-            if code:
-                options.notice(f"it ended with exit code {code}")
-            if signals.told_to_end:
-                raise ToldToEnd
+            told = {"FOLKMOOT_DUE": str(int(firing.due)), "FOLKMOOT_TOKEN": str(firing.token)}
+            try:
+                if code := await run(told):
+                    options.notice(f"it ended with exit code {code}")
+            finally:  # also where the grant is lost while the command winds up
+                if signals.told_to_end:
+                    running.cancel()
 
         schedule = cluster.schedule(name, when, timezone=timezone)
         due = datetime.fromtimestamp(schedule.next_due, UTC)
         options.notice(f"due next at {due:%Y-%m-%d %H:%M:%S} UTC")
-        with suppress(ToldToEnd):
+        with running:
             await schedule.run(job, ends_on_error=True)
         return ExitCode.OK
 

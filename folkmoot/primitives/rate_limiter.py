@@ -133,7 +133,8 @@ class RateLimiter(Proxy):
             answer = await call.wait()
             if type(answer) is int:
                 return answer / 1000
-            await anyio.sleep(answer[0] / 1000)
+            sleep = self._client.sleep if answer[0] else anyio.sleep
+            await sleep(answer[0] / 1000)
         except get_cancelled_exc_class():
             call.leave()
             raise

@@ -64,14 +64,6 @@ class Occurrences(Protocol):
         ...
 
 
-async def _wait_until_due(when: Occurrences, due: float) -> float:
-    """Wait for an occurrence; return the one that is due then: the clock may be set meanwhile."""
-    while (now := when.now()) < due:
-        due = min(due, when.after(now))
-        await anyio.sleep(min(due - now, LOOK_S))
-    return max(due, when.last(now))  # of several that could not fire, only the last does
-
-
 class Firing(Grant):
     """One occurrence, for which this task works: `due`, `token`, `check()`."""
 
@@ -138,14 +130,13 @@ class Schedule(Held):
         """
         check_function(function)
         when = self._when()
+        started = when.now()
         fired = await self._fired() if catch_up else 0.0
-        due = when.last(when.now()) if catch_up and fired else 0.0
-        if due <= fired:
-            due = when.after(when.now())
+        due = when.last(started) if 0 < fired < when.last(started) else when.after(started)
         with suppress(*PASSING):  # it does nothing; a missing right shows now, and not at night
             await self._resource.command(ScheduleMachine.withdraw, 0)
         while True:
-            due = await _wait_until_due(when, due)
+            due = await self._wait_until_due(due)
             try:
                 firing = await self._fire(due, waits=overlap)
             except TaskTimeout:
@@ -159,14 +150,7 @@ class Schedule(Held):
                 await anyio.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:
-                try:
-                    async with firing:
-                        await call_with(function, firing)
-                except Exception as error:
-                    if not firing.is_over_by(error):
-                        if ends_on_error or isinstance(error, WrongFunction):
-                            raise
-                        self._client.log_error(f"the job of {self!r} due at {due:.0f}", error)
+                await self._work(function, firing, ends_on_error=ends_on_error)
             now = when.now()
             if overlap and when.last(now) > due:
                 due = when.last(now)  # it came while the job ran
@@ -183,6 +167,25 @@ class Schedule(Held):
         """Forget which occurrence fired last: for the case that a clock was far ahead."""
         await self._write(ScheduleMachine.forget, **options)
 
+    async def _work(
+        self,
+        function: Callable[[Firing], Awaitable[object]],
+        firing: Firing,
+        *,
+        ends_on_error: bool,
+    ) -> None:
+        was_called = False
+        try:
+            async with firing:
+                was_called = True
+                await call_with(function, firing)
+        except Exception as error:
+            if firing.is_over_by(error):
+                return
+            if was_called and (ends_on_error or isinstance(error, WrongFunction)):
+                raise
+            self._client.log_error(f"the job of {self!r} due at {firing.due:.0f}", error)
+
     def _warn_of_clock(self, fired: float, now: float) -> None:
         """Another has fired it: nothing to say, unless that was far ahead of its time."""
         if fired > now + AHEAD_S:
@@ -194,6 +197,14 @@ class Schedule(Held):
         if self._occurrences is None:
             raise UsageError(f"{self!r}: when? Make it by cluster.schedule(name, cron)")
         return self._occurrences
+
+    async def _wait_until_due(self, due: float) -> float:
+        """Wait for an occurrence; return the one that is due then: the clock may be set."""
+        when = self._when()
+        while (now := when.now()) < due:
+            due = min(due, when.after(now))
+            await self._client.sleep(min(due - now, LOOK_S))
+        return max(due, when.last(now))  # of several that could not fire, only the last does
 
     async def _fired(self) -> float:
         while True:

@@ -439,6 +439,26 @@ def test_sigterm_frees_it_though_the_command_hangs(start: Start, tmp_path: Path,
     assert waiter.wait(timeout=20) == 0
 
 
+def test_cron_remembers_sigterm_when_its_grant_is_lost(
+    run: Run, start: Start, tmp_path: Path
+) -> None:
+    ready, told = tmp_path / "ready", tmp_path / "told"
+    script = f"trap 'touch {told}' TERM; touch {ready}; while :; do sleep 0.05; done"
+    options = ("--session-timeout", "2", "--grace", "0.2", "--stop-timeout", "60")
+    cron = start("cron", *options, "winding-up", "* * * * * *", "sh", "-c", script)
+    until(ready.exists)
+    cron.terminate()
+    until(told.exists)
+    cron.send_signal(signal.SIGSTOP)
+
+    def is_lost() -> bool:
+        return not json.loads(run("inspect", "winding-up", "--json").out)["description"]["worker"]
+
+    until(is_lost)
+    cron.send_signal(signal.SIGCONT)
+    assert cron.wait(timeout=20) == ExitCode.OK
+
+
 def test_waiting_is_given_up_on_sigterm(run: Run, start: Start, tmp_path: Path) -> None:
     ready = tmp_path / "ready"
     holder = start("lock", "queue", "--", "sh", "-c", f"touch {ready}; exec sleep 60")

@@ -7,6 +7,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.errors import ConditionFailed
+from folkmoot.primitives._guarded_grant import Ending
 from folkmoot.primitives.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
@@ -164,3 +165,63 @@ def test_a_job_that_misuses_the_library_does_not_end_the_schedule() -> None:
 
     simulate(main)
     assert ran == [60, 120]
+
+
+def test_a_grant_that_is_lost_as_the_job_is_to_begin_is_no_error_of_the_job(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    ran: list[float] = []
+    fire = folkmoot.Schedule._fire
+
+    async def lose_first(self: folkmoot.Schedule, due: float, *, waits: bool) -> folkmoot.Firing:
+        firing = await fire(self, due, waits=waits)
+        if due == 60:
+            firing._holding.revoke(Ending("expired"))
+        return firing
+
+    async def main(simulation: Simulation) -> None:
+        simulation.start(lambda: work(ran, ends_on_error=True))
+        await until(simulation, 130)
+
+    monkeypatch.setattr(folkmoot.Schedule, "_fire", lose_first)
+    simulate(main)
+    assert ran == [120]
+    assert "due at 60 has failed" in caplog.text
+
+
+def test_a_first_occurrence_that_comes_while_the_cluster_is_out_of_reach_runs_late() -> None:
+    ran: list[float] = []
+
+    async def main(simulation: Simulation) -> None:
+        await until(simulation, 45)
+        for server in (1, 2, 3):
+            simulation.partition(server, seconds=20)
+        await until(simulation, 50)
+        simulation.start(lambda: work(ran, catch_up=True))
+        await until(simulation, 100)
+
+    simulate(main)
+    assert ran == [60]
+
+
+@pytest.mark.parametrize("kind", ["schedule", "rate limiter"])
+def test_who_sleeps_until_its_time_hears_that_the_cluster_is_closed(kind: str) -> None:
+    """Reproduces a thread that could not be joined until the next night."""
+
+    async def wait(cluster: folkmoot.Cluster) -> None:
+        with pytest.raises(folkmoot.ClosedError):  # noqa: PT012 - either of them
+            if kind == "schedule":
+                await cluster.schedule("s", every=3600).run(lambda _: anyio.sleep(1))
+            while True:
+                await cluster.rate_limiter("r", rate=1, per=3600).acquire()
+
+    async def worker() -> None:
+        with anyio.fail_after(10):
+            async with anyio.create_task_group() as tasks, folkmoot.open() as cluster:
+                tasks.start_soon(wait, cluster)
+                await anyio.sleep(5)
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(worker)
+
+    simulate(main)

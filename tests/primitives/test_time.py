@@ -36,7 +36,8 @@ async def test_which_occurrence_fires(
 ) -> None:
     monkeypatch.setattr(schedule, "LOOK_S", 0)
     monkeypatch.setattr(Every, "now", staticmethod(iter(times).__next__))
-    assert await schedule._wait_until_due(Every(10), due) == fires
+    async with folkmoot.open("memory://") as cluster:
+        assert await cluster.schedule("s", every=10)._wait_until_due(due) == fires
 
 
 @pytest.mark.anyio

@@ -309,6 +309,14 @@ class Client:
         """
         return StateChanges(self._observers, lambda: self.state is ConnectionState.CLOSED)
 
+    async def sleep(self, duration_s: float) -> None:
+        """Sleep, but raise ClosedError once the client is closed: nothing else wakes a thread."""
+        with anyio.move_on_after(duration_s):
+            async with self.states() as changes:
+                async for _ in changes:
+                    pass
+            self._check()
+
     async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
         """Ask the connected server itself, as operators do; needs no session and no leader.
 
