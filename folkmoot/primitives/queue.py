@@ -293,7 +293,7 @@ class Queue(Proxy, Generic[V]):
                         raise
                     self._client.log_error(f"item {task.id} of {self!r}", error)
                 if is_passing:
-                    await anyio.sleep(RETRY_S)
+                    await self._client.sleep(RETRY_S)
 
     async def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
         """Take the next item without a body: `release()`, when done, or `fail()` is up to you.

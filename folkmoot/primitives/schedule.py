@@ -147,7 +147,7 @@ class Schedule(Held):
                     continue
                 self._warn_of_clock(error.data / 1000, when.now())
             except (*PASSING, TaskLost, NotHeld):
-                await anyio.sleep(RETRY_S)
+                await self._client.sleep(RETRY_S)
                 continue  # if it has fired, that is so for all
             else:
                 await self._work(function, firing, ends_on_error=ends_on_error)
@@ -220,6 +220,9 @@ class Schedule(Held):
             None if waits else 0,
             lambda _: resource.send(ScheduleMachine.fire, holding.request, *args),
         )
+        if self._client.is_ending:  # leave the occurrence to a process that will run it
+            holding.let_go()
+            await anyio.sleep_forever()
         try:
             when = self._when()
             due = max(due, when.last(when.now()))  # others may have come while it waited

@@ -178,6 +178,8 @@ class _Entered:
     def __init__(self, grant: _guarded_grant.Grant, lost: threading.Event) -> None:
         self._grant = grant
         self._lost = lost
+        self._caller = this_caller()
+        self._around = self._caller.call
 
     def why_lost(self) -> FolkmootError | None:
         """What calls from within the body raise; None while the grant is held."""
@@ -186,6 +188,13 @@ class _Entered:
     def ask_to_leave(self) -> None:
         """The program ends. What waits for the loss should end as well."""
         self._lost.set()
+
+    def end_wait(self) -> bool:
+        """The program ends. Revoke the grant if its body waits in a call; say whether it does."""
+        waits = self._caller.call is not self._around
+        if waits:
+            self._grant._holding.revoke(_guarded_grant.Ending("closed"))  # noqa: SLF001
+        return waits
 
 
 class _Body:
@@ -555,8 +564,9 @@ class _Sessions:
     def ask_holders(self, me: Caller) -> bool:
         """Ask the other threads to give back what they hold; tell whether there are any."""
         found = False
-        for session in open_sessions():
-            for holding in session.cluster.client.guards if session.is_started else ():
+        for client in (one.cluster.client for one in open_sessions() if one.is_started):
+            client.is_ending = True
+            for holding in client.guards:
                 if not isinstance(holding, _guarded_grant.Holding):
                     continue
                 body = holding.body if isinstance(holding.body, _Body) else None

@@ -65,6 +65,9 @@ class Guarding(Protocol):
     def ask_to_leave(self) -> None:
         """The program ends: let the code know, which still holds the grant."""
 
+    def end_wait(self) -> bool:
+        """The program ends: have the call raise in which the code waits; False if there is none."""
+
 
 class Caller:
     """A thread, as it uses this package. Only the thread itself changes it."""
@@ -605,10 +608,10 @@ def _end() -> None:
         thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.
-        with anyio.move_on_after(LEAVE_WITHIN_S):
-            while _ask_to_leave(me):  # noqa: ASYNC110 - threads tell nobody
-                await anyio.sleep(0.01)
-            thread.is_closing = True
+        thread.is_closing = await _have_left(me)
+        # Who waits in a call cannot look at `lost`. Not earlier: the call may be its cleaning up.
+        if not thread.is_closing and [one for one in _guards_beside(me) if one.end_wait()]:
+            thread.is_closing = await _have_left(me)
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
                 for sessions in _AT_THE_END:
@@ -619,10 +622,23 @@ def _end() -> None:
         thread.stop()
 
 
+async def _have_left(me: Caller) -> bool:
+    """Wait a while for other threads to leave what grants guard; tell whether all have."""
+    with anyio.move_on_after(LEAVE_WITHIN_S):
+        while _ask_to_leave(me):  # noqa: ASYNC110 - threads tell nobody
+            await anyio.sleep(0.01)
+        return True
+    return False
+
+
+def _guards_beside(me: Caller) -> list[Guarding]:
+    others = [caller for caller in _CALLERS.copy() if caller is not me]
+    return [guard for caller in others for guard in caller.living_guards()]
+
+
 def _ask_to_leave(me: Caller) -> bool:
     """Ask the code of other threads that holds grants to leave; tell whether some still runs."""
-    others = [caller for caller in _CALLERS.copy() if caller is not me]
-    guards = [guard for caller in others for guard in caller.living_guards()]
+    guards = _guards_beside(me)
     for guard in guards:
         guard.ask_to_leave()
     holding = [sessions.ask_holders(me) for sessions in _AT_THE_END]

@@ -103,6 +103,48 @@ def test_a_daemon_thread_that_hears_of_the_end_gives_its_lock_back(
     cluster.lock("daemon").acquire_nowait().release()
 
 
+def test_a_daemon_thread_that_leads_and_waits_in_a_call_gives_its_leadership_back(
+    cluster: folkmoot.sync.Cluster, url: str
+) -> None:
+    text = """
+        import threading
+        lead = lambda _: cluster.counter("led").wait_for(at_least=1)
+        threading.Thread(target=cluster.election("waits").run, args=(lead,), daemon=True).start()
+        while not cluster.counter("led").describe().waiting:
+            pass
+    """
+    assert output_of(text, url) == ""
+    assert cluster.election("waits").leader() is None
+
+
+def test_a_program_that_ends_leaves_an_occurrence_to_others(
+    cluster: folkmoot.sync.Cluster, url: str
+) -> None:
+    """Reproduces one that it fired and never ran, while it waited for another daemon thread."""
+    text = """
+        import threading, time
+        from folkmoot.occurrences import Every
+        entered = threading.Event()
+        now = [5]
+        Every.now = staticmethod(lambda: now[0])
+        folkmoot.primitives.schedule.LOOK_S = 0.01
+        schedule = cluster.schedule("ending", every=10)
+
+        def slow_to_leave():
+            with cluster.lock("slow to leave") as held:
+                entered.set()
+                held.lost.wait()
+                now[0] = 10
+                time.sleep(0.3)
+
+        threading.Thread(target=schedule.run, args=(print,), daemon=True).start()
+        threading.Thread(target=slow_to_leave, daemon=True).start()
+        entered.wait()
+    """
+    assert output_of(text, url) == ""
+    assert cluster.schedule("ending").describe().fired == 0
+
+
 def test_threads_that_still_wait_do_not_keep_a_program(url: str) -> None:
     text = """
         import threading

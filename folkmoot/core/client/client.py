@@ -133,6 +133,8 @@ class Client:
         """Takes the commands that are to be sent together, while they are issued."""
         self.waiter_type: type[Waiter[Any]] = Waiter
         """What a command's answer is waited for in; a collector may want another."""
+        self.is_ending = False
+        """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
         self.leaving: anyio.Event | None = None
         """Set once it is decided whether it has handed over what it held (folkmoot/hand_over.py).
         Until then its tasks ask for nothing.
