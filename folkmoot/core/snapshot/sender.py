@@ -42,8 +42,8 @@ OFFER_S = 0.5
 SILENCE_S = 10.0
 """A follower that asks for nothing any more for so long is not being sent anything."""
 REST_S = 5.0
-"""A follower that took no offer up gets none for so long. It may have no room for the snapshot,
-and on a low disk that can shrink only while nobody has its files pinned.
+"""After a follower has taken no offer up, none is made for so long. It may have no room for the
+snapshot, and on a low disk that can shrink only while nobody has its files pinned.
 """
 ASKS_MAX = 32
 """Chunks that one follower may ask for at once; more are not answered, and asked for again."""
@@ -62,6 +62,11 @@ class Sending:
     """What was asked for and is not sent yet: asked for twice, it is sent once."""
     checked: set[int] = attrs.field(factory=set)
     """Files that were verified because the follower found them damaged."""
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the follower has taken the offer up."""
+        return self.asked_at > -math.inf
 
     @property
     def silent_at(self) -> float:
@@ -89,7 +94,7 @@ class SnapshotSender:
         self._send = send
         self._tell = tell
         self._sendings: dict[NodeId, Sending] = {}
-        self._rests_until: dict[NodeId, float] = {}
+        self._rests_until = -math.inf
         self._is_opening = False
         self._opened: ArchiveReader | None = None
         """Opened, and no follower's yet."""
@@ -124,13 +129,16 @@ class SnapshotSender:
         """Offer and give up, as it is time."""
         if self.is_idle and self._raft.role is not Role.LEADER:
             return
+        if any(now >= one.silent_at and not one.has_begun for one in self._sendings.values()):
+            self._rests_until = now + REST_S
+        rests = now < self._rests_until
         for peer, one in list(self._sendings.items()):
-            if now >= one.silent_at or not self._raft.needs_snapshot(peer):
+            is_over = now >= one.silent_at or not self._raft.needs_snapshot(peer)
+            if is_over or (rests and not one.has_begun):
                 self._drop(peer)
-            if now >= one.silent_at and one.asked_at == -math.inf:
-                self._rests_until[peer] = now + REST_S
-        self._rests_until = {peer: at for peer, at in self._rests_until.items() if now < at}
-        below = [one for one in self._raft.followers_below_log() if one not in self._rests_until]
+        below = [
+            one for one in self._raft.followers_below_log() if not rests or one in self._sendings
+        ]
         for peer in below:
             self._offer(peer, now)
         awaited = self._raft.followers_awaited()

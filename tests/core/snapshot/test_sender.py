@@ -176,6 +176,19 @@ def test_files_are_let_go_for_a_while_where_no_offer_is_taken_up(has_asked: bool
     assert leader.open
 
 
+@pytest.mark.parametrize("has_asked", [False, True])
+def test_two_that_take_no_offer_up_do_not_keep_the_files_in_turn(has_asked: bool) -> None:
+    leader = Leader(TWO)
+    leader.turns(1.0)
+    leader.raft.below.add(THREE)
+    leader.turns(8.0)
+    if has_asked:
+        leader.ask(THREE, 0, 8.0)
+    leader.sent.clear()
+    leader.turns(1.0 + SILENCE_S)
+    assert bool(leader.open) is bool(leader.sent_to(THREE, Offer)) is has_asked
+
+
 def test_no_more_is_read_for_one_follower_than_the_bound() -> None:
     leader = Leader(TWO)
     leader.turns(1.0)
