@@ -180,11 +180,13 @@ class Schedule(Held):
                 was_called = True
                 await call_with(function, firing)
         except Exception as error:
-            if firing.is_over_by(error):
-                return
-            if was_called and (ends_on_error or isinstance(error, WrongFunction)):
-                raise
-            self._client.log_error(f"the job of {self!r} due at {firing.due:.0f}", error)
+            job = f"the job of {self!r} due at {firing.due:.0f}"
+            if not was_called:
+                self._client.warn(f"{job} has fired, and was not begun: {error}")
+            elif not firing.is_over_by(error):
+                if ends_on_error or isinstance(error, WrongFunction):
+                    raise
+                self._client.log_error(job, error)
 
     def _warn_of_clock(self, fired: float, now: float) -> None:
         """Another has fired it: nothing to say, unless that was far ahead of its time."""

@@ -186,7 +186,8 @@ def test_a_grant_that_is_lost_as_the_job_is_to_begin_is_no_error_of_the_job(
     monkeypatch.setattr(folkmoot.Schedule, "_fire", lose_first)
     simulate(main)
     assert ran == [120]
-    assert "due at 60 has failed" in caplog.text
+    (record,) = (one for one in caplog.records if "due at 60" in one.message)
+    assert (record.levelname, "was not begun" in record.message) == ("WARNING", True)
 
 
 def test_a_first_occurrence_that_comes_while_the_cluster_is_out_of_reach_runs_late() -> None:
