@@ -15,6 +15,7 @@ from folkmoot.cli.server import member_config, member_options
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
+    from folkmoot.cli.snapshot_save import Saved
     from folkmoot.core.snapshot.contents import Survey
     from folkmoot.core.storage.backup_file import Backup, Description
 
@@ -118,6 +119,11 @@ def save(
         raise click.UsageError(f"{name} goes with --data: a cluster that serves is saved whole")
     else:
         saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
+    _show_saved(options, file, saved)
+    return ExitCode.OK
+
+
+def _show_saved(options: Options, file: Path, saved: Saved) -> None:
     data = saved.as_data()
     if options.out.is_terminal:
         text = (
@@ -137,7 +143,6 @@ def save(
             f"the last {saved.log_entries} entries are from this member's log; "
             "it cannot tell which of them a majority had"
         )
-    return ExitCode.OK
 
 
 @snapshot.command()

@@ -165,14 +165,7 @@ def work(
                 return ExitCode.OK
             try:
                 async with task:
-                    try:
-                        code = await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
-                    except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
-                        code = ExitCode.NOT_EXECUTABLE
-                        options.notice(f"item {task.id} cannot be handed over: {error}")
-                    except NotExecutable:  # no fault of the item, and all others would fail alike
-                        await task.put_back()
-                        raise
+                    code = await _run_for(task, run, options, name, codec)
                     if code and signals.told_to_end:
                         await task.put_back()
                         options.notice(f"item {task.id} was put back")
@@ -217,6 +210,20 @@ async def _next_task(items: Queue[bytes], options: Options, wait: float | None) 
             if wait is not None and not isinstance(error, SessionExpired):
                 raise
             await wait_again(options, error)
+
+
+async def _run_for(
+    task: Task[bytes], run: Run, options: Options, name: str, codec: Codec | None
+) -> int:
+    """Run the command for one item of the queue `name`; return its exit code."""
+    try:
+        return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
+    except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
+        options.notice(f"item {task.id} cannot be handed over: {error}")
+        return ExitCode.NOT_EXECUTABLE
+    except NotExecutable:  # no fault of the item, and all others would fail alike
+        await task.put_back()
+        raise
 
 
 def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:

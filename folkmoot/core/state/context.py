@@ -363,13 +363,7 @@ class EntryContext(ReadContext):
                     continue
                 session_id = session.id  # `target` may be True, or 2.0
                 reached.append(session_id)
-                if not event:
-                    event = pack((resource_id, kind, payload))
-                    if keep and len(event) > self._bytes_max:
-                        raise UsageError(
-                            f"publish(..., {kind!r}, keep=True): {len(event)} bytes; a session "
-                            f"keeps {self._bytes_max} at most (session_event_bytes_max)"
-                        )
+                event = event or self._packed(kind, payload, keep=keep)
                 events = session.events
                 if source and session_id in self.overflowed and self.over_bounds(events):
                     self.overflowed[session_id][source] = True
@@ -395,6 +389,16 @@ class EntryContext(ReadContext):
                 self.worked(passed)
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
+
+    def _packed(self, kind: str, payload: object, *, keep: bool) -> bytes:
+        """Return an event of the present resource as its sessions get it."""
+        event = pack((self.resource.id, kind, payload))
+        if keep and len(event) > self._bytes_max:
+            raise UsageError(
+                f"publish(..., {kind!r}, keep=True): {len(event)} bytes; a session "
+                f"keeps {self._bytes_max} at most (session_event_bytes_max)"
+            )
+        return event
 
     def _is_flooding(self) -> bool:
         """Say whether an event that may be dropped is left out, and note it."""
