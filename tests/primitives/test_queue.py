@@ -70,6 +70,26 @@ def test_nothing_is_given_to_a_session_that_has_ended() -> None:
     assert [event.session for event in harness.take()] == [2]
 
 
+def test_a_worker_that_pauses_ends_with_its_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("folkmoot.primitives.queue.RETRY_S", 3600)
+
+    async def job(task: folkmoot.Task[int]) -> None:
+        raise LimitExceeded("the worker pauses after this")
+
+    async def work(cluster: folkmoot.Cluster) -> None:
+        with pytest.raises(folkmoot.ClosedError):
+            await cluster.queue("jobs").run(job)
+
+    async def main(simulation: Simulation) -> None:
+        with anyio.fail_after(30):
+            async with anyio.create_task_group() as tasks, folkmoot.open() as cluster:
+                await cluster.queue("jobs").put(1)
+                tasks.start_soon(work, cluster)
+                await anyio.sleep(5)
+
+    simulate(main)
+
+
 def test_work_goes_on_behind_outages_and_failures() -> None:
     """Reproduces workers that waited for a job in a short outage, and were all gone after it."""
     done: list[tuple[int, int]] = []

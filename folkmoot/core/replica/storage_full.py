@@ -83,6 +83,21 @@ class ReserveChanged(TraceEvent):
         return f"the {name} has room again: {found}"
 
 
+@attrs.frozen
+class NoRoomToCompact(TraceEvent):
+    """The disk is so low that deleting does not help any more."""
+
+    severity: ClassVar[str] = "warning"
+    free_bytes: int
+    needed_bytes: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.free_bytes} bytes are free on the disk, and a compaction needs "
+            f"{self.needed_bytes} to begin: deleting keys frees nothing now. Make room on the disk"
+        )
+
+
 @attrs.define
 class Reserve:
     """The part of one supply (disk or memory) of this server that is to stay free.
@@ -129,6 +144,7 @@ class Reserves:
         """What is low here; the disk, if both are."""
         self._look_at = -math.inf
         self._unlooked_bytes = 0
+        self._has_warned = False
         self._must_tell = False
         self._told_term = 0
         self._heard: Shortage | None = None
@@ -164,6 +180,16 @@ class Reserves:
         self._look_at, self._unlooked_bytes = now + LOOK_S, 0
         self._must_tell = self._must_tell or was_low or self.shortage is not None
         return [change for change in changes if change is not None]
+
+    def warning(self, needed_bytes: int) -> NoRoomToCompact | None:
+        """Say, once in a shortage, that the disk has less free than a compaction needs to begin."""
+        low = self.disk.shortage
+        if low is None:
+            self._has_warned = False
+        elif low.free_bytes < needed_bytes and not self._has_warned:
+            self._has_warned = True
+            return NoRoomToCompact(low.free_bytes, needed_bytes)
+        return None
 
     def deadline(self) -> float:
         """When to look even if nothing happens: only what is low has to be watched."""

@@ -186,6 +186,8 @@ class Upkeep:
         coming = replica.raft.last_index - replica.multiplexer.index
         for changed in replica.reserves.looked(free_bytes, now, memory_bytes, coming):
             replica.trace(changed)
+        if warning := replica.reserves.warning(replica.config.storage.log_room_bytes):
+            replica.trace(warning)
 
     def _tell_shortage(self) -> None:
         """Tell the other members what the leader, this server, is short of."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Any
 
 import attrs
@@ -12,7 +13,14 @@ from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
 from folkmoot.core.client_frames import FrameType, decode_operations, encode_commands
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.replica.member_frames import decode_shortage, encode_shortage
-from folkmoot.core.replica.storage_full import HEARD_FOR_S, LOOK_BYTES, LOOK_S, Reserves, sift
+from folkmoot.core.replica.storage_full import (
+    HEARD_FOR_S,
+    LOOK_BYTES,
+    LOOK_S,
+    NoRoomToCompact,
+    Reserves,
+    sift,
+)
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
@@ -332,6 +340,21 @@ def test_large_commands_that_free_do_not_use_up_the_reserve(
     world.until(lambda: client.answered == 4)
     assert leader.replica.shortage(world.now)
     assert leader.replica.multiplexer.query(0, [resource, "size", []]) == left
+
+
+def test_a_disk_without_room_for_a_compaction_is_told_once_in_each_shortage() -> None:
+    """Reproduces an operator who deleted keys, as the error advised, and nothing became free."""
+    world = Members(1, storage=attrs.evolve(STORAGE, reserve_bytes=1 << 20))
+    world.start()
+    member = world.elect()
+    needed = STORAGE.log_room_bytes
+    low, plenty = 1 << 19, 1 << 30
+    for free_bytes, warnings in ((low, 0), (10, 1), (low, 1), (10, 1), (plenty, 1), (0, 2)):
+        member.desk.free_bytes = partial(int, free_bytes)
+        world.run(3 * LOOK_S)
+        assert len(member.events(NoRoomToCompact)) == warnings
+    text = str(member.events(NoRoomToCompact)[-1])
+    assert text.startswith(f"0 bytes are free on the disk, and a compaction needs {needed}")
 
 
 def test_a_disk_is_low_sooner_beside_large_records() -> None:
