@@ -229,6 +229,7 @@ class Cluster:
                 # with each start, so a program that runs briefly would never see theirs expire.
                 node.server.replica.router.dead_origin = origin_of(node.client_address)
                 self._client.use([node.client_address], node.transport)
+            stack.push(self._log_failure)
             await stack.enter_async_context(self._client)
             started()
             try:
@@ -237,6 +238,11 @@ class Cluster:
                 if node is not None and node.failed is not None:
                     self._client.end(f"the embedded server has stopped: {node.failed}")
                 raise
+
+    def _log_failure(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Say why the client has ended by itself: only `close` raises it, which may never come."""
+        if isinstance(error, Exception) and not self._leaving.done:
+            self._client.log_error("the client", error)
 
     def _record(self, path: str, stack: AsyncExitStack) -> None:
         from folkmoot.history.recorder import FileRecorder

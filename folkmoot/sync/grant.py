@@ -21,8 +21,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
 
-import anyio
-
 from folkmoot.core.errors import FolkmootError, LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
@@ -34,6 +32,7 @@ from folkmoot.sync.thread import (
     Call,
     Caller,
     before_the_end,
+    end_daemon,
     is_left_behind,
     present_call,
     run_later,
@@ -94,7 +93,7 @@ class Grant:
         return self._body.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback()` in a thread of its own when the grant is lost; now, if it is."""
+        """Call `callback()` in a thread of its own when `lost` is set; now, if it is."""
         self._body.add(callback)
 
     def check(self) -> None:
@@ -175,9 +174,9 @@ class _Entered:
     along, and then nothing is guarded.
     """
 
-    def __init__(self, grant: _guarded_grant.Grant, lost: threading.Event) -> None:
+    def __init__(self, grant: _guarded_grant.Grant, body: _Body) -> None:
         self._grant = grant
-        self._lost = lost
+        self._body = body
         self._caller = this_caller()
         self._around = self._caller.call
 
@@ -187,7 +186,7 @@ class _Entered:
 
     def ask_to_leave(self) -> None:
         """The program ends. What waits for the loss should end as well."""
-        self._lost.set()
+        self._body.tell()
 
     def end_wait(self) -> bool:
         """The program ends. Revoke the grant if its body waits in a call; say whether it does."""
@@ -218,7 +217,7 @@ class _Body:
             raise UsageError(f"{self._grant!r} guards a body already")
         self._caller = caller = this_caller()
         self._around = caller.call
-        entered = _Entered(self._grant, self.lost)
+        entered = _Entered(self._grant, self)
         caller.guards = [*_living(caller.guards), ref(entered)]
         return entered
 
@@ -237,13 +236,17 @@ class _Body:
                 return
         _start(callback)
 
-    def cancel(self) -> None:
-        """The grant has ended. From the event loop."""
+    def tell(self) -> None:
+        """Set `lost`, and start the callbacks. Idempotent."""
         with self._lock:
             self.lost.set()
             callbacks, self._callbacks = self._callbacks, []
         for callback in callbacks:
             _start(callback)
+
+    def cancel(self) -> None:
+        """The grant has ended. From the event loop."""
+        self.tell()
         caller, error = self._caller, self._grant.error_of_loss()
         if caller is not None and error is not None:
             if error.cause not in ("closed", "handed over"):  # by this program
@@ -329,7 +332,7 @@ class Task(Grant, Generic[V]):
 
     async def _before_release(self, caller: Caller) -> None:
         # Asked to leave, it may have stopped halfway: nobody can tell that from a job that is done.
-        if self._body.lost.is_set() and self._async.held and is_left_behind(caller):
+        if self._async.held and is_left_behind(caller):
             await _stay_behind([self._async])
 
 
@@ -477,7 +480,9 @@ def obtain_all(
 
     async def wait() -> None:
         found, caller = await ask(), present_call().caller
-        if found and is_left_behind(caller) and not caller.living_guards():
+        # A body that was asked to leave may need another lock to clean up, but no other job.
+        is_job = any(isinstance(one, queue.Task) for one in found.values())
+        if found and is_left_behind(caller) and (is_job or not caller.living_guards()):
             await _stay_behind(found.values())
         for name, counterpart in found.items():
             obtained[name] = grant = kind(cluster, counterpart)
@@ -551,11 +556,11 @@ def _release_when_forgotten(grant: Grant) -> None:
 
 
 async def _stay_behind(counterparts: Iterable[_guarded_grant.Grant]) -> None:
-    """Give these back unused, and let the daemon thread wait until the process is gone."""
+    """Give these back unused, and end the daemon thread."""
     for counterpart in counterparts:
         with suppress(NotHeld):
             await counterpart.put_back()
-    await anyio.sleep_forever()
+    end_daemon()
 
 
 class _Sessions:
@@ -574,7 +579,7 @@ class _Sessions:
                 if isinstance(who, Caller) and who is not me and who.thread.is_alive():
                     found = True
                     if body is not None:
-                        body.lost.set()
+                        body.tell()
         return found
 
     async def close(self) -> None:

@@ -12,6 +12,7 @@ import logging
 import os
 import weakref
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
@@ -45,16 +46,15 @@ class Session:
         self.process = thread.this_process()
         self.is_started = False
         self.has_failed = False
+        self.is_closed = False
+        """It never starts, if it has not."""
         self._start: asyncio.Task[AsyncCluster] | None = None
-
-    @property
-    def is_begun(self) -> bool:
-        """Whether it was started, or is about to be."""
-        return self._start is not None
 
     async def start(self) -> None:
         """Start it, once; later calls wait for that. Raises what the first one raises."""
         if self._start is None:
+            if self.is_closed:
+                raise ClosedError(f"{self.cluster!r} was closed before its first use: open another")
             _OPEN.add(self)
             # In a context of its own: that of this call would live for as long as the cluster.
             loop, context = asyncio.get_running_loop(), contextvars.Context()
@@ -69,8 +69,10 @@ class Session:
 
     async def close(self) -> None:
         """Close it. Idempotent."""
-        _OPEN.discard(self)
-        await self.cluster.close()
+        try:
+            await self.cluster.close()
+        finally:  # not before: the end of the program has to wait for it
+            _OPEN.discard(self)
 
 
 _OPEN: set[Session] = set()
@@ -133,6 +135,7 @@ class ClusterBase:
                     self._adopt(self._for_fork(session))
                 elif session.has_failed:
                     self._adopt(session.cluster.again())
+                    self._session.is_closed = session.is_closed  # it was closed while it started
         return self._session
 
     @staticmethod
@@ -199,9 +202,17 @@ class ClusterBase:
 
         Without this, it is closed when the program ends, or when nobody has this object any more.
         """
-        session = self._session
-        if session.is_begun and session.process is thread.this_process():
-            thread.run(session.close, is_interruptible=False)
+        process = thread.this_process()
+        if self._session.process is not process and self._session.cluster.is_embedded:
+            return  # it is the parent's
+        with process.lock:
+            session = self.session()
+            session.is_closed = True
+        if thread.is_in_loop():  # the garbage collector has called this
+            thread.run_later(session.close)
+        elif process.thread is not None:
+            with suppress(ClosedError):  # the program has ended
+                thread.run(session.close, is_interruptible=False)
 
     def __enter__(self) -> Self:
         return self.start()
@@ -288,6 +299,8 @@ class Reader(Generic[A, T]):
         self._process = thread.this_process()
         self._got: tuple[T] | None = None
         """What was read, until the thread has it: Ctrl-C must not lose it on the way."""
+        self._reading: tuple[thread.Call[Any], asyncio.Event] | None = None
+        """The read that is under way, and what is set when it has ended."""
         self._is_entered = False
 
     def __enter__(self) -> Self:
@@ -365,8 +378,20 @@ class Reader(Generic[A, T]):
     async def _read(self) -> None:
         if not self._is_entered:
             raise UsageError(f"{self!r}: enter it first, with `with ... as items:`")
+        # One that Ctrl-C has interrupted goes on for a moment, and may still get something.
+        while self._reading is not None and self._reading[0].is_abandoned:
+            await self._reading[1].wait()
+        if self._got is not None:
+            return
         reader: Any = self._async
-        self._got = (self._item(await reader.__anext__()),)
+        mine = thread.present_call(), asyncio.Event()
+        self._reading = self._reading or mine  # beside another thread's, the counterpart refuses it
+        try:
+            self._got = (self._item(await reader.__anext__()),)
+        finally:
+            if self._reading is mine:
+                self._reading = None
+            mine[1].set()
 
     def _item(self, item: Any) -> Any:
         """Return what the thread gets for an item of the counterpart."""

@@ -25,6 +25,7 @@ import asyncio
 import atexit
 import contextvars
 import os
+import socket
 import sys
 import threading
 from asyncio import _get_running_loop  # what `asyncio` offers to event loops
@@ -33,11 +34,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet, ref
 
 import anyio
 import anyio.lowlevel
+import anyio.to_thread
 
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
@@ -187,6 +189,11 @@ class Call(Generic[R]):
         self._interruption: FolkmootError | None = None
         self._value: Any = None
 
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for it any more, though it may still run."""
+        return self._is_abandoned
+
     # In the thread that calls
 
     def wait(self) -> R:
@@ -233,16 +240,14 @@ class Call(Generic[R]):
                 if self._scope.cancelled_caught:
                     self.error = self._interruption or ClosedError("nobody waits for this call")
         except asyncio.CancelledError:
-            self.error = ClosedError("the event loop of folkmoot.sync has ended with the program")
+            self.error = _ended()
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
         self._task, self._scope, self._is_over = None, None, True
         if self._is_abandoned:
             self._give_back()
-        # A daemon thread would only print that all is closed.
-        if self.error is None or not (self._thread.is_closing and self._caller.is_daemon):
-            self._open()
+        self._open()
 
     def _open(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
@@ -344,6 +349,10 @@ async def _quietly(function: Callable[[Any], Awaitable[object]], value: object) 
         await function(value)
 
 
+def _ended() -> ClosedError:
+    return ClosedError("the event loop of folkmoot.sync has ended with the program")
+
+
 class _Loop(asyncio.SelectorEventLoop):
     """An event loop that a fork leaves alone, also when the child's interpreter ends: closing it
     there would take the parent's sockets out of the selector that both share.
@@ -355,6 +364,16 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def is_closed(self) -> bool:
         return os.getpid() != self._process or super().is_closed()
+
+    async def getaddrinfo(self, *args: Any, **options: Any) -> Any:
+        """Look a name up without asyncio's executor: that ends as soon as the main thread returns,
+        and other threads may work on for days.
+        """
+        look_up = partial(socket.getaddrinfo, *args, **options)
+        try:
+            return await anyio.to_thread.run_sync(look_up, abandon_on_cancel=True)
+        except RuntimeError:  # no thread can be started; some versions of Python refuse it then
+            return look_up()
 
 
 class LoopThread:
@@ -387,8 +406,8 @@ class LoopThread:
 
     def post(self, function: Callable[[], object]) -> None:
         """Call `function()` in the event loop, soon. Raises ClosedError once that has ended."""
-        if self._is_stopped:
-            raise ClosedError("the event loop of folkmoot.sync has ended with the program")
+        if self._is_stopped or sys.is_finalizing():  # then Python has frozen all daemon threads
+            raise _ended()
         self._posted.append(function)
         self._wake()
 
@@ -463,6 +482,8 @@ class Process:
         """Return the thread; start it if this is the first call."""
         with self.lock:
             if self.thread is None:
+                if sys.is_finalizing():
+                    raise _ended()
                 started = LoopThread()
                 if self.thread is None:
                     self.thread = started
@@ -488,7 +509,8 @@ def run(
     Interrupted by Ctrl-C, it is cancelled, and `undo` awaited with what it has returned by then.
 
     Raises what it raises; LockLost or LeadershipLost where a grant that guards this code is lost
-    (never if not `is_interruptible`); UsageError in the event loop's own thread.
+    (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
+    place of any error, in a daemon thread once the program's end has closed the sessions.
     """
     caller = _LOCAL.caller
     thread = _PROCESS.thread or _PROCESS.start()
@@ -511,8 +533,20 @@ def run(
     except BaseException as error:
         caller.call = call.outer
         if error is not call.error and process is _PROCESS:
-            thread.post(call.abandon)
+            with suppress(ClosedError):
+                thread.post(call.abandon)
+        if thread.is_closing and caller.is_daemon:
+            end_daemon()
         raise
+
+
+def end_daemon() -> NoReturn:
+    """End a thread that the program has left behind, without a traceback.
+
+    It must not wait for the process to be gone: the end may need a lock that it holds, as that of a
+    logging handler, or may join it.
+    """
+    raise SystemExit
 
 
 def this_process() -> Process:

@@ -11,6 +11,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.sync.grant import Grant, counterpart_of
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Delivery
+from folkmoot.sync.thread import present_call
 
 if TYPE_CHECKING:
     from folkmoot.core.client.resource import Fence
@@ -31,6 +32,8 @@ class Transaction:
     def __init__(self, cluster: ClusterBase, timeout: Duration | None) -> None:
         self._cluster = cluster
         self._async = cluster.session().cluster.transaction(timeout=timeout)
+        self._grants: list[Grant] = []
+        """Those of which it has an operation, such as `release`."""
 
     def do(self, operation: Callable[P, R], *args: P.args, **options: P.kwargs) -> Outcome[R]:
         """Do an operation with all others: the method itself, and what it takes.
@@ -46,6 +49,8 @@ class Transaction:
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
         how = {name: counterpart_of(value) for name, value in options.items()}
         outcome: Outcome[R] = self._async.do(counterpart, *args, **how)
+        if isinstance(owner, Grant):
+            self._grants.append(owner)
         return outcome
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
@@ -62,4 +67,9 @@ class Transaction:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._cluster.run(lambda: self._async.__aexit__(kind, error, trace))
+        async def leave() -> None:
+            for grant in self._grants if error is None else ():
+                await grant._before_release(present_call().caller)  # noqa: SLF001 - its other half
+            await self._async.__aexit__(kind, error, trace)
+
+        self._cluster.run(leave)

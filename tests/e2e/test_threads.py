@@ -145,6 +145,110 @@ def test_a_program_that_ends_leaves_an_occurrence_to_others(
     assert cluster.schedule("ending").describe().fired == 0
 
 
+def test_a_leader_begins_no_job_when_the_program_ends(
+    cluster: folkmoot.sync.Cluster, url: str
+) -> None:
+    """Reproduces jobs that were skipped, as the leader was told to leave, and acknowledged."""
+    cluster.queue("led").put("film")
+    text = """
+        import threading
+        leads = threading.Event()
+
+        def lead(term):
+            term.on_lost(told.set)
+            leads.set()
+            (told if sys.version_info[:2] != (3, 12) else term.lost).wait()
+            with cluster.queue("led").take() as task:
+                print(task.value)
+
+        told = threading.Event()
+        threading.Thread(target=cluster.election("jobs").run, args=(lead,), daemon=True).start()
+        leads.wait()
+    """
+    assert output_of(text, url) == ""
+    assert [(one.value, one.attempts) for one in cluster.queue("led").next(2)] == [("film", 0)]
+    assert cluster.election("jobs").leader() is None
+
+
+@pytest.mark.parametrize(
+    "waits", ["cluster.counter('never').wait_for(at_least=1)", "take_a_lock()"]
+)
+def test_the_end_of_the_program_may_join_a_daemon_thread(url: str, waits: str) -> None:
+    """Reproduces a program that never ended: a daemon held the lock of a logging handler."""
+    text = f"""
+        import atexit, threading
+        atexit.unregister(folkmoot.sync.thread._end)
+        atexit.register(lambda: (worker.join(), print("joined")))
+        atexit.register(folkmoot.sync.thread._end)
+
+        def take_a_lock():
+            while True:
+                with cluster.lock("joined"):
+                    pass
+
+        cluster.wait_ready()
+        worker = threading.Thread(target=lambda: {waits}, daemon=True)
+        worker.start()
+    """
+    assert output_of(text, url) == "joined\n"
+
+
+def test_the_end_of_the_program_waits_for_a_cluster_that_was_let_go_just_before(url: str) -> None:
+    text = """
+        import anyio, gc
+        close = folkmoot.Cluster.close
+
+        async def slowly(self):
+            await anyio.sleep(0.2)
+            await close(self)
+            print("closed")
+
+        folkmoot.Cluster.close = slowly
+        cluster.wait_ready()
+        del cluster
+        gc.collect()
+    """
+    assert output_of(text, url).startswith("closed")
+
+
+def test_a_finalizer_does_not_wait_for_an_event_loop_that_is_frozen(url: str) -> None:
+    """Reproduces a program that never ended, as a busy daemon had kept the sessions open."""
+    text = """
+        import threading, types
+        entered = threading.Event()
+
+        def work():
+            with cluster.lock("busy"):
+                entered.set()
+                threading.Event().wait()
+
+        class Service:
+            def __del__(self, close=cluster.close, write=os.write):
+                close()
+                write(1, b"closed")
+
+        sys.modules["service"] = types.ModuleType("service")
+        sys.modules["service"].service = Service()
+        threading.Thread(target=work, daemon=True).start()
+        entered.wait()
+    """
+    assert output_of(text, url) == "closed"
+
+
+def test_a_thread_finds_servers_by_name_after_the_main_thread_has_returned(url: str) -> None:
+    """Reproduces a client that died at its next connection: asyncio's executor had ended."""
+    text = """
+        import threading
+
+        def work():
+            threading.main_thread().join()
+            print(cluster.counter("by name").add(1))
+
+        threading.Thread(target=work).start()
+    """
+    assert output_of(text, url.replace("127.0.0.1", "localhost")) == "1\n"
+
+
 def test_threads_that_still_wait_do_not_keep_a_program(url: str) -> None:
     text = """
         import threading
@@ -314,6 +418,7 @@ WORKERS = {
     "take": "with jobs.take() as task: job(task)",
     "obtain": "task = jobs.obtain(); job(task); task.release()",
     "raises": "jobs.run(lambda task: job(task) / 0)",
+    "transaction": "with jobs.take() as j, cluster.transaction() as t: job(j); t.do(j.release)",
 }
 
 

@@ -14,6 +14,8 @@ from functools import partial
 from types import FrameType
 from typing import Any
 
+import anyio
+import anyio.lowlevel
 import pytest
 
 import folkmoot
@@ -89,6 +91,37 @@ def test_a_release_is_sent_though_ctrl_c_comes_before_its_first_step(
         grant.release()
     loop.resume()
     assert cluster.lock("l").describe().holder is None
+
+
+def test_a_read_waits_for_an_interrupted_one_that_cannot_end_at_once(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reproduces a cursor that skipped a message after Ctrl-C, and acknowledged it."""
+    values = iter("ab")
+
+    async def shielded(_: object) -> str:
+        with anyio.CancelScope(shield=True):
+            for _ in range(20):
+                await anyio.lowlevel.checkpoint()
+        return next(values)
+
+    def interrupted(_: object) -> None:
+        monkeypatch.setattr(thread.Call, "wait", go_on)
+        raise KeyboardInterrupt
+
+    def go_on(call: thread.Call[Any]) -> Any:
+        loop.resume()
+        return wait(call)
+
+    loop, wait = thread.this_process().start(), thread.Call.wait
+    with cluster.topic("t").subscribe() as messages:
+        monkeypatch.setattr(type(messages._async), "__anext__", shielded)
+        loop.pause()
+        monkeypatch.setattr(thread.Call, "wait", interrupted)
+        with pytest.raises(KeyboardInterrupt):
+            next(messages)
+        read: list[object] = [next(messages), next(messages)]
+    assert read == ["a", "b"]
 
 
 @pytest.mark.parametrize("job_ends", ["in a call", "by check", "when told"])

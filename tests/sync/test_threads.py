@@ -296,7 +296,6 @@ def test_an_event_loop_that_is_blocked_is_told(backend: str) -> None:
 
 def test_a_cluster_starts_with_its_first_use_and_says_when_it_is_closed() -> None:
     cluster = folkmoot.sync.open("memory://")
-    cluster.close()  # was not started
     counter = cluster.counter("n")
     assert cluster.state is folkmoot.ConnectionState.SUSPENDED
     assert counter.add(1) == 1
@@ -304,6 +303,28 @@ def test_a_cluster_starts_with_its_first_use_and_says_when_it_is_closed() -> Non
     cluster.close()
     with pytest.raises(folkmoot.ClosedError):
         counter.add(1)
+
+
+def test_a_cluster_that_is_closed_before_its_first_use_stays_closed() -> None:
+    """Reproduces a worker that began just after SIGTERM had closed its cluster, and never ended."""
+    cluster = folkmoot.sync.open("memory://")
+    cluster.close()
+    with pytest.raises(folkmoot.ClosedError, match="before its first use"):
+        cluster.counter("n").add(1)
+
+
+def test_a_client_that_ends_by_itself_says_why(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Reproduces a program that lost its locks to an error which only `close` would have told."""
+    cluster = folkmoot.sync.open("memory://")
+    cluster.counter("n").add(1)
+    monkeypatch.setattr(cluster.session().cluster.client, "_turn", lambda: 1 / 0)
+    with pytest.raises(folkmoot.FolkmootError):
+        cluster.counter("n").add(1)
+    with pytest.raises(ZeroDivisionError):
+        cluster.close()
+    assert "the client has failed: ZeroDivisionError" in caplog.text
 
 
 def test_a_cluster_that_could_not_start_is_started_by_a_later_call(tmp_path: Path) -> None:
