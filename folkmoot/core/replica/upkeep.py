@@ -188,6 +188,8 @@ class Upkeep:
             replica.trace(changed)
         if warning := replica.reserves.warning(replica.config.storage.log_room_bytes):
             replica.trace(warning)
+        if disk.shortage is not None:
+            replica.snapshots.receiver.make_room()
 
     def _tell_shortage(self) -> None:
         """Tell the other members what the leader, this server, is short of."""

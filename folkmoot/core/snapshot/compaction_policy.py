@@ -139,6 +139,11 @@ class CompactionPolicy:
         self._wanted = max(self._wanted, index)
         return False
 
+    def shrink(self) -> None:
+        """Ask for a new snapshot if that may be smaller: a follower has no room for this one."""
+        if self._multiplexer.anything_died:
+            self.want(self._multiplexer.index)
+
     def keep_room(self, free_bytes: int) -> int:
         """See to it that the next compaction fits on the disk; return the reserve that this takes.
 

@@ -249,21 +249,27 @@ class BeginReceiving:
             incoming.begin(self.table)
         except StorageFull as error:
             return error
-        missing, spare = incoming.missing_bytes, store.spare_bytes()
-        if missing > spare:  # its installation begins a new segment
-            return StorageFull(
-                f"{missing} bytes are missing of it, and {max(spare, 0)} are free here beside "
-                "what the log needs"
-            )
-        return list(incoming.have)
+        return _lack_of_room(store, incoming.missing_bytes) or list(incoming.have)
+
+
+def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
+    """Say why so much more of a snapshot is not taken: its installation begins a new segment."""
+    spare = store.spare_bytes()
+    if size_bytes <= spare:
+        return None
+    return StorageFull(
+        f"{store.incoming.missing_bytes} bytes are missing of it, and {max(spare, 0)} are free "
+        "here beside what the log needs"
+    )
 
 
 @attrs.frozen
 class Receive:
     """Write some bytes of the archive that is being received, behind those that are here.
 
-    Answers how many bytes of the file are here then; or StorageFull, and the file is gone again:
-    what of it was not synced may be lost, and a sync that comes later would not say so (bugs F2).
+    Answers how many bytes of the file are here then; or StorageFull, where they would take the
+    log's room or the write has failed. In the second case the file is gone again: what of it was
+    not synced may be lost, and a sync that comes later would not say so (bugs F2).
     """
 
     exclusive: ClassVar[bool] = False
@@ -273,6 +279,8 @@ class Receive:
 
     def run(self, store: StorePort) -> int | StorageFull:
         """Do it."""
+        if (lack := _lack_of_room(store, len(self.data))) is not None:
+            return lack
         try:
             store.incoming.write(self.file_number, self.offset, self.data)
         except StorageFull as error:

@@ -17,7 +17,8 @@ refused for a while, twice as long each time: it may be wrong at its source, and
 without end. It is not refused for good, as the damage may have been here, and a leader that
 commits nothing without this server never makes another.
 
-A full disk makes a pause, and ends nothing.
+A full disk makes a pause, and ends nothing. But where another leader sends the log after all, and
+the disk is low, what was received gives way: the two may not fit together.
 """
 
 from __future__ import annotations
@@ -89,6 +90,10 @@ class SnapshotReceiver:
         self._refusal: _Refusal | None = None
         self._is_full = False
         self._paused_until = -math.inf
+        self._log_end: int | None = raft.last_index
+        """The log's last index when something was last received, perhaps by an earlier life of this
+        server; None: nothing of it is on the disk.
+        """
         self._clear()
 
     def _clear(self) -> None:
@@ -138,6 +143,7 @@ class SnapshotReceiver:
                 f"chunk of {len(chunk.data)} bytes at {place}, {size_bytes} were asked for"
             )
         self._arrived[place] = chunk.data
+        self._log_end = self._raft.last_index
         self._ask_again_at = now + AGAIN_S
         self._write()
         self._ask(now)
@@ -182,12 +188,19 @@ class SnapshotReceiver:
     def installed(self) -> None:
         """Forget the transfer: the storage has made what was received its own."""
         self._clear()
+        self._log_end = None
 
     def give_up(self) -> None:
         """Forget the transfer, and what has come of it: it is of no use."""
-        if self.table is not None:
+        if self._log_end is not None:
             self._clear()
+            self._log_end = None
             self._storage.post(DiscardReceived(), _nothing)
+
+    def make_room(self) -> None:
+        """The disk is low: give up what was received, if the log has gone on since."""
+        if self._log_end != self._raft.last_index and not self._is_held:
+            self.give_up()
 
     def damaged(self) -> None:
         """What was received does not verify: have it looked at, and the damaged part sent anew."""
@@ -252,7 +265,7 @@ class SnapshotReceiver:
         self.table, self._id = table, archive_id(offer.table)
         self.size_bytes = table.size_bytes
         self._leader, self._term = sender, offer.term
-        self._is_waiting = True
+        self._is_waiting, self._log_end = True, self._raft.last_index
         self._post(BeginReceiving(offer.table), self._on_begun)
 
     def _on_begun(self, answer: list[int] | StorageFull) -> None:

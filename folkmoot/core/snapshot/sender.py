@@ -87,7 +87,10 @@ class SnapshotSender:
         reads: ArchiveReads,
         send: Callable[[NodeId, SnapshotMessage], None],
         tell: Callable[[TraceEvent], None],
+        shrink: Callable[[], None],
     ) -> None:
+        """`shrink` asks for a smaller snapshot, if there can be one."""
+        self._shrink = shrink
         self._raft = raft
         self._storage = storage
         self._reads = reads
@@ -131,6 +134,7 @@ class SnapshotSender:
             return
         if any(now >= one.silent_at and not one.has_begun for one in self._sendings.values()):
             self._rests_until = now + REST_S
+            self._shrink()
         rests = now < self._rests_until
         for peer, one in list(self._sendings.items()):
             is_over = now >= one.silent_at or not self._raft.needs_snapshot(peer)

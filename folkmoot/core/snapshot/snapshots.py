@@ -50,7 +50,9 @@ class Snapshots:
         """`post` sends a frame to another member, `tell` says what an operator should know."""
         self._reads = ArchiveReads(storage, bytes_per_s)
         self.backups = Backups(raft, compacting, self._reads)
-        self.sender = SnapshotSender(raft, storage, self._reads, self._send, tell)
+        self.sender = SnapshotSender(
+            raft, storage, self._reads, self._send, tell, compacting.shrink
+        )
         self.receiver = SnapshotReceiver(raft, storage, self._send, tell)
         self.install = SnapshotInstall(raft, self.receiver, compacting, storage)
         self._post = post

@@ -82,6 +82,8 @@ class LogStore:
         self._trimmed: list[Segment] = []
         self.snapshot = SnapshotStore(files, opened.manifest)
         self.incoming = Incoming(files, self.compaction.index)
+        if self.spare_bytes() < 0:  # else the log may fail for want of room at every start
+            self.incoming.discard()
         self._guard = FailStop()
         self._written_number = 0
         self.recovered = opened.recovered

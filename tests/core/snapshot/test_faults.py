@@ -30,6 +30,7 @@ from folkmoot.core.snapshot.frames import (
 )
 from folkmoot.core.snapshot.jobs import BeginReceiving, Receive, Roll
 from folkmoot.core.snapshot.trace import (
+    SnapshotBegun,
     SnapshotDelayed,
     SnapshotDiscarded,
     SnapshotRefused,
@@ -39,15 +40,18 @@ from folkmoot.core.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.transport.codec import unpack
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members, OneMember, Wired
+from tests.core.members import STORAGE, Members, OneMember, Wired
 from tests.core.replica.test_connection import FakeLink
 from tests.core.transfers import (
     KEEPS_LITTLE,
+    WHOLE_LOG,
     WINDOW_BYTES,
     Recorder,
+    disks_with_a_whole_log_at_2,
     grow,
     grown,
     halfway,
+    hold_in,
     isolated,
     set_chunk_bytes,
     used_bytes,
@@ -127,6 +131,8 @@ def test_what_is_wrong_and_whole_is_refused_after_a_second_try() -> None:
         raise StorageCorrupt("as if it were of another index")
 
     install._checked = wrong  # type: ignore[method-assign]
+    for one in (world[1], world[2]):
+        one.desk.holds_compactions = True  # a new snapshot would be tried at once
     world.run(9)
     assert recorder.sent_bytes() == leader.desk.store.snapshot.size_bytes, "once"
     assert not follower.files.list("incoming")
@@ -243,6 +249,79 @@ def test_a_snapshot_for_which_there_is_no_room_is_not_begun() -> None:
     assert len(follower.events(SnapshotDelayed)) in (2, 3)
     follower.files.capacity_bytes = None
     world.settle()
+
+
+def test_a_transfer_pauses_before_it_takes_the_room_of_the_log() -> None:
+    """Reproduces a server that stopped at the install, as the disk had filled meanwhile."""
+    world = world_of()
+    follower = world[3]
+    halfway(world)
+    store = follower.desk.store
+    follower.files.capacity_bytes = 1 << 30
+    follower.files.capacity_bytes -= store.spare_bytes() - 1000
+    world.run(15)
+    assert follower.events(SnapshotDelayed)
+    assert store.spare_bytes() >= 0
+    assert store.incoming.received_bytes
+
+
+def test_a_snapshot_that_is_not_taken_up_is_made_anew_once_it_can_be_smaller() -> None:
+    """Reproduces a member that stayed out after all was deleted, as too little was written."""
+    world = Members(disks=grown(), storage=attrs.evolve(STORAGE, compaction_log_bytes=1 << 20))
+    world.start()
+    follower = world[3]
+    follower.files.capacity_bytes = used_bytes(follower) + STORAGE.log_room_bytes + 4000
+    world.run(60)
+    assert not follower.events(SnapshotTaken)
+    assert world.leader.desk.store.counters.compactions <= 1
+    world.open()
+    for number in range(60):
+        world.take(f"key {number}")
+    world.until(lambda: follower.events(SnapshotTaken), seconds=20)
+
+
+@pytest.mark.parametrize("free_bytes", [2000, 100_000, 1 << 30])
+def test_what_was_received_gives_way_to_the_log_on_a_low_disk(free_bytes: int) -> None:
+    """Reproduces a member that stopped at each start: another leader sent it the log instead."""
+    world = Members(disks=disks_with_a_whole_log_at_2())
+    world.storage[2] = WHOLE_LOG
+    world.storage[3] = attrs.evolve(STORAGE, reserve_bytes=1 << 20)
+    world.start(1, 3)
+    follower = world[3]
+    halfway(world)
+    world[1].kill()
+    follower.kill()
+    follower.start()  # which cuts off what was half written
+    follower.kill()
+    follower.files.capacity_bytes = used_bytes(follower) + free_bytes
+    follower.start()
+    follower.desk.holds_compactions = True  # one that passes the snapshot would remove it, too
+    world.run(3)
+    has_room_for_the_log = free_bytes >= STORAGE.log_room_bytes
+    assert bool(follower.files.list("incoming")) is has_room_for_the_log
+    if has_room_for_the_log:
+        world[2].start()
+        world.settle()
+        world.run(3)
+        assert bool(follower.files.list("incoming")) is (free_bytes > 1 << 20)
+
+
+def test_what_is_about_to_be_installed_does_not_give_way() -> None:
+    world = world_of()
+    hold_in(world, "stopping")
+    receiver = world[3].replica.snapshots.receiver
+    receiver._log_end = -1
+    receiver.make_room()
+    assert receiver.is_complete
+
+
+def test_a_low_disk_alone_ends_no_transfer() -> None:
+    world = Members(disks=grown(), storage=attrs.evolve(STORAGE, transfer_bytes_per_s=2000))
+    world.storage[3] = attrs.evolve(STORAGE, reserve_bytes=1 << 20)
+    world[3].files.capacity_bytes = 100_000
+    world.start()
+    world.settle()
+    assert len(world[3].events(SnapshotBegun)) == 1
 
 
 # -- what the follower was doing -------------------------------------------------------------
