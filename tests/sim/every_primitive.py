@@ -3,6 +3,9 @@
 Nobody here knows what their answers should be. What they are held to is what holds for all: each
 server comes to the same state, answers and events, also one that was restored in between; each
 command takes effect once; what a session owned goes with it.
+
+Map, lock, election, counter and topic are among them, under names of their own: the application
+itself, whose answers are checked, uses only some of their commands.
 """
 
 from __future__ import annotations
@@ -15,9 +18,8 @@ from tests.tables import TABLES, drawn
 if TYPE_CHECKING:
     from tests.sim.application import Application, Call
 
-KNOWN = ("map", "lock", "election", "counter", "topic")
-"""What the application itself uses, and the checks follow closely."""
-OTHERS = tuple(kind for kind in TABLES if kind not in KNOWN)
+PREFIX = "any "
+"""Of the names of these resources. Checks that follow the application's ways leave them alone."""
 
 
 class PrimitiveWork:
@@ -29,7 +31,7 @@ class PrimitiveWork:
         world = self.client.world
         self.rng = world.random(f"primitives {self.client.name}.{self.client.life}")
         # All clients use the same few of them, so that they meet.
-        self._kinds = world.random("primitives").sample(OTHERS, 4)
+        self._kinds = world.random("primitives").sample([*TABLES], 5)
         self._targets: dict[str, Target] = {}
         self._numbers = [0]
 
@@ -52,7 +54,7 @@ class PrimitiveWork:
         kind = rng.choice(self._kinds)
         if kind not in self._targets:
             config = TABLES[kind].configs[0]
-            self._targets[kind] = client.core.targets.make(f"any {kind}", kind, 1, config)
+            self._targets[kind] = client.core.targets.make(PREFIX + kind, kind, 1, config)
         name, args = drawn(TABLES[kind], rng, rng.choice(self._numbers))
         self.application._call(self._targets[kind], name, tuple(args), self._answered)
         client.wake()

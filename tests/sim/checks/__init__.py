@@ -22,6 +22,7 @@ from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.core.state.policy import LOCAL
+from tests.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:
     from tests.sim.application import Ask, Call
@@ -65,6 +66,11 @@ class Step:
     done: list[Done]
     events: dict[int, list[tuple[int, list[bytes]]]]
     """Session -> what was published to it: (index, events)."""
+
+    def is_followed(self, resource_id: int, *kinds: str) -> bool:
+        """Whether a resource is there, of one of these types, and gets no random commands."""
+        found = self.multiplexer.directory.resources.get(resource_id)
+        return found is not None and found.type_name in kinds and not found.name.startswith(PREFIX)
 
     def ask(self, name: str, question: str, *, otherwise: Any) -> Any:
         """Read a resource, if there is one of that name."""

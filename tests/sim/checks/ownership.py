@@ -51,10 +51,9 @@ class OneHolder(Checker):
 
     def step(self, step: Step) -> None:
         changes: list[tuple[int, int, int, list[int]]] = []
-        resources = step.multiplexer.directory.resources
         for done in step.done:
-            begins = done.operation[1] in ("acquire", "campaign") and done.kind in EXCLUSIVE
-            if begins:
+            begins = done.operation[1] in ("acquire", "campaign")
+            if begins and step.is_followed(done.resource, *EXCLUSIVE):
                 self.holdings.setdefault(done.resource, Holding())
             if done.resource in self.holdings:
                 changes += self._by_command(done)
@@ -69,9 +68,11 @@ class OneHolder(Checker):
             for index, events in batches:
                 for event in events:
                     resource, kind, payload = unpack(event)
-                    if resource in resources and resources[resource].type_name in EXCLUSIVE:
+                    if step.is_followed(resource, *EXCLUSIVE):
                         changes += self._by_event(index, session, resource, kind, payload)
-        for index, what, resource, fields in sorted(changes):
+        # Two grants of one entry come in the order of their tokens, which stand last.
+        changes.sort(key=lambda one: (*one[:3], one[3][::-1]))
+        for index, what, resource, fields in changes:
             self._change(index, what, resource, fields, step.multiplexer)
         self._compare(step.multiplexer, {one.session_id for one in step.applied.ended})
 

@@ -11,6 +11,7 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.transport.codec import pack
 from tests.sim.checks import NOT_COUNTED, Checker, Step
+from tests.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:
     from tests.sim.application import Call
@@ -83,6 +84,11 @@ class ExactlyOnce(Checker):
             self.fail(f"{call.name} of {key} was answered {got}, applied as {(index, value, code)}")
 
 
+def _is_followed(call: Call, kind: str, name: str) -> bool:
+    target = call.target
+    return call.name == name and target.type_name == kind and not target.name.startswith(PREFIX)
+
+
 @attrs.define(eq=False, slots=False)
 class CountedOnce(Checker):
     rule = "invariant 1, from outside: each acknowledged increment counts once, no other does"
@@ -90,7 +96,7 @@ class CountedOnce(Checker):
     """Counter -> [sum of what was acknowledged, least and most that the unknown ones add]."""
 
     def answered(self, client: SimClient, call: Call) -> None:
-        if call.name != "add" or call.target.type_name != "counter":
+        if not _is_followed(call, "counter", "add"):
             return
         sums = self.sums.setdefault(call.target.name, [0, 0, 0])
         if call.error is None:
@@ -99,7 +105,7 @@ class CountedOnce(Checker):
             self.lost(client, call)
 
     def lost(self, client: SimClient, call: Call) -> None:
-        if call.name == "add" and call.target.type_name == "counter":
+        if _is_followed(call, "counter", "add"):
             sums = self.sums.setdefault(call.target.name, [0, 0, 0])
             sums[1 if call.args[0] < 0 else 2] += call.args[0]
 
@@ -126,13 +132,13 @@ class RefusedMeansNever(Checker):
     def step(self, step: Step) -> None:
         for done in step.done:
             name, args = done.operation[1], done.operation[2]
-            if name == "set" and done.kind == "map" and not done.error:
+            if name == "set" and step.is_followed(done.resource, "map") and not done.error:
                 self.applied_values.add(args[1])
                 if args[1] in self.refused:
                     self.fail(f"{done} took effect after it had ended as not applied")
 
     def answered(self, client: SimClient, call: Call) -> None:
-        if call.target.type_name != "map" or call.name != "set" or call.error is None:
+        if not _is_followed(call, "map", "set") or call.error is None:
             return
         if call.error.applied == "no":
             self.refused.add(call.args[1])
