@@ -226,6 +226,11 @@ def lost_chunks_not_asked_for_again(self: SnapshotReceiver, now: float) -> None:
     self._ask_again_at = math.inf
 
 
+@plants(CompactionPolicy, "shrink", part_of="lost_chunks_not_asked_for_again")
+def _no_other_snapshot(self: CompactionPolicy) -> None:
+    """Else a new snapshot begins the transfer anew, and the bug only costs time."""
+
+
 _go_over = Upkeep._go_over
 
 

@@ -3,6 +3,7 @@
 `play` runs a golden script: one step per line, followed by the indented trace that it causes.
 
     config {'low': 0}          before all others: the resource's configuration
+    version 1                  the machine behaves as this version from here on; else the newest
     s1 add 3                   session 1 issues a command: name, then arguments as Python literals
         -> [3, 1]              its answer, or `!! code: message data`
         s2 @1 changed [3, 0]   an event: to whom, index, kind, payload
@@ -73,6 +74,8 @@ def _step(harness: Harness, who: str, rest: list[str]) -> list[str]:
             harness.restart()
         case "items", []:
             return [str({index: harness.log.ordinals(index) for index in sorted(harness.log.live)})]
+        case "version", [text]:
+            harness.version = int(text)
         case "advance", [text]:
             harness.advance(int(text))
         case "end", [text]:
@@ -108,4 +111,8 @@ def check_script(kind: type[Machine], path: Path, rewrite: bool) -> None:
     if rewrite:
         path.write_text(now, encoding="utf-8")
         return
-    assert now == text, f"{path} tells something else now: --rewrite, and review the diff"
+    assert now == text, (
+        f"{path} tells something else now. What a released command does must stay: see "
+        '"A change of what an entry does" in docs/internals/adding.md. Else --rewrite, and '
+        "review the diff"
+    )

@@ -17,6 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("compare_and_set", [random.randrange(-2, 6), small]),
         ("wait_for", [random.randrange(1, 5), small, None]),
         ("wait_for", [random.randrange(1, 5), None, small]),
+        *[("wait_for", [random.randrange(1, 5), small, small + random.randrange(3)])] * 2,
         ("withdraw", [random.randrange(1, 5)]),
         *SUBSCRIBE,
     ]

@@ -13,14 +13,14 @@ from tests.tables import Operation, Table
 
 
 def operations(random: Random, number: int) -> list[Operation]:
-    request, value = random.randrange(1, 9), random.choice([b"x", b"y"])
+    request, value = random.randrange(1, 9), random.choice([b"x", b"y", b"long" * 20])
     delay, key = random.choice([0, 0, 3, 9]), random.choice(["", "", "k", "l"])
     return [
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("take", [request])] * 4,
         ("take", [request, False]),
         *[("ack", [number])] * 2,
-        *[("nack", [number, delay, random.random() < 0.2, "why"])] * 2,
+        *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),
         ("retry", [number]),
         ("discard", random.choice([[], [number], [number]])),

@@ -2,15 +2,16 @@
 
     python -m tests.upgrade.old_logs tests/upgrade/VERSION.logs.xz
 
-The logs are those of simulated runs with all primitives. With each batch goes a digest of the whole
-state behind it: resources, deadlines, and sessions with their answers and events.
+The logs are those of simulated runs, so many that each command of each primitive has its turn. With
+each batch goes a digest of the whole state behind it: resources, deadlines, and sessions with their
+answers and events.
 """
 
 from __future__ import annotations
 
 import lzma
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from unittest import mock
 
@@ -22,12 +23,13 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack, unpack
+from tests.sim.checks import Step
+from tests.sim.checks.sessions import CountedOnce
 from tests.sim.options import Options
 from tests.sim.simulation import simulate
 from tests.sim.watched import WatchedMultiplexer
 
-SEEDS = range(24)
-"""Each run uses a few of the primitives; together these use all."""
+RUNS_MIN, RUNS_MAX = 24, 60
 DIGEST_BYTES = 4
 
 
@@ -56,8 +58,21 @@ def _digests(limits: dict[str, int], batches: Iterable[bytes]) -> Iterator[bytes
         yield state.digest()[:DIGEST_BYTES]
 
 
-def record(seed: int) -> OldLog:
-    """Simulate a run in which clients die and stall, and keep its log."""
+def record_all() -> Iterator[OldLog]:
+    """Record runs, of which each uses a few of the primitives, until no command is left out."""
+    unused = {(kind.type_name, name) for kind in BUILTIN_MACHINES for name in kind.commands}
+    for seed in range(RUNS_MAX):
+        yield record(seed, unused.discard)
+        if seed + 1 >= RUNS_MIN and not unused:
+            return
+    raise SystemExit(f"never used: {sorted(unused)}. Are they in tests/tables?")
+
+
+def record(seed: int, used: Callable[[tuple[str, str]], None] = lambda _: None) -> OldLog:
+    """Simulate a run in which clients die and stall, and keep its log.
+
+    `used` is told the type and the name of each command that has had its turn.
+    """
     options = Options(
         seed=seed,
         duration_s=8.0,
@@ -76,7 +91,14 @@ def record(seed: int) -> OldLog:
         committed.setdefault(batch.first_index, bytes(batch.data))
         return apply(state, batch)
 
-    with mock.patch.object(WatchedMultiplexer, "apply", keep):
+    def tell(_: object, step: Step) -> None:
+        for done in step.done:
+            used((done.kind, done.operation[1]))
+
+    with (
+        mock.patch.object(WatchedMultiplexer, "apply", keep),
+        mock.patch.object(CountedOnce, "step", tell),  # a checker that has no step of its own
+    ):
         simulate(options)
     limits, batches = replicated_limits(options.limits()), [*committed.values()]
     return OldLog(limits, batches, [*_digests(limits, batches)])
@@ -93,4 +115,4 @@ def load(path: Path) -> list[OldLog]:
 
 
 if __name__ == "__main__":
-    save(Path(sys.argv[1]), map(record, SEEDS))
+    save(Path(sys.argv[1]), record_all())

@@ -28,9 +28,10 @@ def test_old_logs_do_what_they_did() -> None:
             )
 
 
-def test_a_release_has_left_its_logs() -> None:
+@pytest.mark.parametrize("ending", ["logs.xz", "tar.xz"])
+def test_a_release_has_left_its_files(ending: str) -> None:
     version = folkmoot.__version__
-    assert "dev" in version or (HERE / f"{version}.logs.xz").exists(), "see CONTRIBUTING.md"
+    assert "dev" in version or (HERE / f"{version}.{ending}").exists(), "see CONTRIBUTING.md"
 
 
 def test_a_change_of_sessions_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

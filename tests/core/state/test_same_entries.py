@@ -23,9 +23,9 @@ would be lost, or members would differ.
 
 - A bound on arguments alone belongs into the signature (Count, Size, Between): there it may change.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
-- A level of core/levels.py has risen: let --rewrite (below) write it down.
-- Only reads or speed depend on it: add its name to NO_ENTRIES.
-- Nobody has such entries: .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
+- Only reads or speed depend on it: add its name to NO_ENTRIES, and delete its line.
+- A level of core/levels.py has risen, or nobody has such entries: delete the line by hand, and run
+  .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
 """
 APART = {
     *(
@@ -102,12 +102,11 @@ def test_old_entries_do_what_they_did(rewrite: bool) -> None:
     kinds: list[type[Machine]] = [Directory, *BUILTIN_MACHINES]
     for kind in kinds:
         found += signatures(kind)
+    gone = [line for line in GOLDEN.read_text().splitlines() if line not in found]
+    assert not gone, "\n".join([WHY, *gone])  # also with --rewrite, which is used by routine
     if rewrite:
         GOLDEN.write_text("".join(f"{line}\n" for line in found))
-    kept = GOLDEN.read_text().splitlines()
-    gone = [line for line in kept if line not in found]
-    assert not gone, "\n".join([WHY, *gone])
-    assert found == kept, "only new lines: add them with --rewrite"
+    assert found == GOLDEN.read_text().splitlines(), "only new lines: add them with --rewrite"
 
 
 def test_an_entry_does_the_same_whatever_limits_a_member_was_started_with() -> None:
