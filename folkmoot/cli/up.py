@@ -89,8 +89,11 @@ def up(
         cluster.add_pages()
         teller = Teller(options.out, cluster, verbose=verbose)
         code = running.run(lambda signals: serve(cluster, teller), is_stream=True)
-    was_stopped = code > 128  # by a signal, which is how this command is meant to end
-    return ExitCode.OK if was_stopped else code
+    if code > 128:  # stopped by a signal, which is how this command is meant to end
+        return ExitCode.OK
+    if data is None:
+        options.notice("their data and settings were temporary, and are removed: --data keeps them")
+    return code
 
 
 async def serve(cluster: LocalCluster, teller: Teller) -> int:

@@ -60,6 +60,8 @@ def queue() -> None:
 @click.option("--priority", type=int, default=0, metavar="N", help="Higher ones come first.")
 @click.option("--delay", type=SECONDS, metavar="SECONDS", help="Not before so long.")
 @click.option("--key", default="", metavar="TEXT", help="One after the other with the same.")
+@click.option("--size", type=Whole(1), metavar="N", help="If this makes the queue: items at most.")
+@click.option("--attempts", type=Whole(0), metavar="N", help="If this makes the queue: deliveries.")
 @click.argument("name", type=NAME)
 @click.argument("value")
 @click.pass_obj
@@ -70,6 +72,8 @@ def put(
     priority: int,
     delay: float | None,
     key: str,
+    size: int | None,
+    attempts: int | None,
     name: str,
     value: str,
 ) -> int:
@@ -83,9 +87,9 @@ def put(
     typed = value_of(value)
 
     async def use(cluster: Cluster) -> int:
-        values = await _values_of(cluster, options, name, codec)
+        values = await _values_of(cluster, options, name, codec, size, attempts)
         content = values.parse(typed, type_)
-        target: Queue[Any] = cluster.queue(name, codec=values.codec)
+        target: Queue[Any] = cluster.queue(name, codec=values.codec, size=size, attempts=attempts)
         item = await target.put(
             content, priority=priority, delay=delay, key=key, timeout=options.timeout
         )
@@ -100,14 +104,20 @@ def put(
 
 
 async def _values_of(
-    cluster: Cluster, options: Options, name: str, codec: Codec | None
+    cluster: Cluster,
+    options: Options,
+    name: str,
+    codec: Codec | None,
+    size: int | None = None,
+    attempts: int | None = None,
 ) -> TypedValues:
     """Look at the items that wait, to learn how they are written."""
     from folkmoot.cli.values import SAMPLES, TypedValues
 
     there = []
     with suppress(PermissionDenied):  # it may have the right to publish only
-        there = await cluster.queue(name, codec="bytes").next(SAMPLES, timeout=options.timeout)
+        items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
+        there = await items.next(SAMPLES, timeout=options.timeout)
     return TypedValues.like(f"queue {name!r}", [one.value for one in there], codec)
 
 

@@ -96,7 +96,7 @@ class ResourceTypeError(CommandError):
     """The name exists with another type. The message names both types."""
 
     code = "resource_type"
-    hint = "each name has one type: take another name"
+    hint = "each name has one type: use it as that type, or take another name"
 
 
 class ResourceDeleted(CommandError):

@@ -23,6 +23,7 @@ import attrs
 
 from folkmoot.core.errors import (
     PASSING,
+    ClosedError,
     FolkmootError,
     LimitExceeded,
     OperationTimeout,
@@ -102,6 +103,9 @@ class QueueDescription:
     """How many wait for an item."""
     delivered_to: tuple[tuple[int, str, int], ...]
     """Of the first: session, client's name, item."""
+    size_max: int
+    attempts_max: int
+    """The limits that are in force: see `limit`."""
 
 
 class Task(Grant, Generic[V]):
@@ -331,6 +335,9 @@ class Queue(Proxy, Generic[V]):
 
     async def _got(self, task: Task[V]) -> V:
         """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
+        if self._client.is_ending:
+            await task.put_back()
+            raise ClosedError(f"{self!r}: the program ends, so the item is left to others")
         if task.held:  # a hand-over ends it in the step in which it begins
             task._holding.let_go()  # noqa: SLF001 - of this module
         else:
@@ -397,6 +404,8 @@ class Queue(Proxy, Generic[V]):
             found["dead"],
             found["waiting"],
             delivered_to,
+            found["size_max"],
+            found["attempts_max"],
         )
 
     def _item(self, told: Told) -> QueueItem[V]:

@@ -86,6 +86,8 @@ class QueueState(TypedDict):
     """How many wait for an item."""
     delivered_to: list[tuple[int, str, int]]
     """Of the first: session, client's name, item."""
+    size_max: int
+    attempts_max: int
 
 
 class QueueMachine(Machine):
@@ -271,6 +273,8 @@ class QueueMachine(Machine):
                 (session, context.client_name(session), item)
                 for session, _, item in islice(delivered, 1000)
             ],
+            "size_max": self._size,
+            "attempts_max": self._attempts,
         }
 
     @query

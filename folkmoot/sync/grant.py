@@ -16,7 +16,13 @@ import warnings
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import partial, wraps
-from inspect import isawaitable, iscoroutine, iscoroutinefunction
+from inspect import (
+    isasyncgenfunction,
+    isawaitable,
+    iscoroutine,
+    iscoroutinefunction,
+    isgeneratorfunction,
+)
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
@@ -26,6 +32,7 @@ from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
 from folkmoot.primitives._guarded_grant import WrongFunction
+from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase, Proxy, open_sessions
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
@@ -89,12 +96,14 @@ class Grant:
         in a fork, which holds nothing of its parent's.
         """
         if self._process is not this_process():
-            self._body.lost.set()  # the fork's own copy
+            gone = Lost()  # without the parent's callbacks
+            gone.set()
+            return gone
         return self._body.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback()` in a thread of its own when `lost` is set; now, if it is."""
-        self._body.add(callback)
+        self._body.lost.add(callback)
 
     def check(self) -> None:
         """Raise unless the grant is held. Cheap; may be called from any thread.
@@ -174,9 +183,9 @@ class _Entered:
     along, and then nothing is guarded.
     """
 
-    def __init__(self, grant: _guarded_grant.Grant, body: _Body) -> None:
+    def __init__(self, grant: _guarded_grant.Grant, lost: Lost) -> None:
         self._grant = grant
-        self._body = body
+        self._lost = lost
         self._caller = this_caller()
         self._around = self._caller.call
 
@@ -186,7 +195,7 @@ class _Entered:
 
     def ask_to_leave(self) -> None:
         """The program ends. What waits for the loss should end as well."""
-        self._body.tell()
+        self._lost.set()
 
     def end_wait(self) -> bool:
         """The program ends. Revoke the grant if its body waits in a call; say whether it does."""
@@ -200,12 +209,10 @@ class _Body:
     """What a grant tells the thread whose code it guards. From the grant's beginning to its end."""
 
     def __init__(self, grant: _guarded_grant.Grant, owner: Caller) -> None:
-        self.lost = threading.Event()
+        self.lost = Lost()
         self.owner = owner
         """Who has obtained the grant."""
         self._grant = grant
-        self._lock = threading.Lock()
-        self._callbacks: list[Callable[[], object]] = []
         self._caller: Caller | None = None
         """Who runs it, while it is entered."""
         self._around: Call[Any] | None = None
@@ -217,7 +224,7 @@ class _Body:
             raise UsageError(f"{self._grant!r} guards a body already")
         self._caller = caller = this_caller()
         self._around = caller.call
-        entered = _Entered(self._grant, self)
+        entered = _Entered(self._grant, self.lost)
         caller.guards = [*_living(caller.guards), ref(entered)]
         return entered
 
@@ -228,25 +235,9 @@ class _Body:
             caller.guards = [one for one in _living(caller.guards) if one() is not entered]
         self._caller = None  # last: interrupted before, it can be called again
 
-    def add(self, callback: Callable[[], object]) -> None:
-        """Call this when it is lost."""
-        with self._lock:
-            if not self.lost.is_set():
-                self._callbacks.append(callback)
-                return
-        _start(callback)
-
-    def tell(self) -> None:
-        """Set `lost`, and start the callbacks. Idempotent."""
-        with self._lock:
-            self.lost.set()
-            callbacks, self._callbacks = self._callbacks, []
-        for callback in callbacks:
-            _start(callback)
-
     def cancel(self) -> None:
         """The grant has ended. From the event loop."""
-        self.tell()
+        self.lost.set()
         caller, error = self._caller, self._grant.error_of_loss()
         if caller is not None and error is not None:
             if error.cause not in ("closed", "handed over"):  # by this program
@@ -258,11 +249,6 @@ class _Body:
 def _living(guards: list[ref[Any]]) -> list[ref[Any]]:
     """Leave out those of a `with` that was never left."""
     return [one for one in guards if one() is not None]
-
-
-def _start(callback: Callable[[], object]) -> None:
-    with suppress(RuntimeError):  # the program ends: there are no new threads any more
-        threading.Thread(target=callback, name="folkmoot on_lost", daemon=True).start()
 
 
 class Term(Grant, Generic[V]):
@@ -576,10 +562,10 @@ class _Sessions:
                     continue
                 body = holding.body if isinstance(holding.body, _Body) else None
                 who = holding.task or (body and body.owner)
-                if isinstance(who, Caller) and who is not me and who.thread.is_alive():
+                if isinstance(who, Caller) and who is not me and who.is_alive:
                     found = True
                     if body is not None:
-                        body.tell()
+                        body.lost.set()
         return found
 
     async def close(self) -> None:
@@ -700,6 +686,11 @@ def exclusive(
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
         if iscoroutinefunction(function):
             raise UsageError(f"{function!r} is `async def`: decorate it with folkmoot.open()'s")
+        if isgeneratorfunction(function) or isasyncgenfunction(function):
+            raise UsageError(
+                f"{function!r} is a generator, whose body would run without the lock: write "
+                "`with cluster.lock(...)` in it"
+            )
 
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> Any:

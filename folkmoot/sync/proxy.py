@@ -346,22 +346,23 @@ class Reader(Generic[A, T]):
         timeout_s = None if timeout is None else seconds(timeout)
 
         async def read() -> None:
-            async with asyncio.timeout(None) as limit:
-                timer = asyncio.create_task(self._time_out(limit, timeout_s or 0))
-                try:
+            limit = asyncio.timeout(None)
+            timer = asyncio.create_task(self._time_out(limit, timeout_s or 0))
+            try:
+                async with limit:
                     await self._read()
-                finally:
-                    timer.cancel()
+            except TimeoutError:  # here, as in the thread it may come from a signal's handler
+                if not limit.expired():
+                    raise
+                raise OperationTimeout(f"{self!r}: nothing came within the timeout") from None
+            finally:
+                timer.cancel()
 
         if self._got is None:
             try:
                 self._run(self._read if timeout_s is None else read)
             except StopAsyncIteration:
                 raise ClosedError(f"{self!r} was closed") from None
-            except TimeoutError as error:
-                if isinstance(error, OperationTimeout):
-                    raise
-                raise OperationTimeout(f"{self!r}: nothing came within the timeout") from None
         got, self._got = self._got, None
         assert got is not None, f"{self!r} has read nothing"
         return got[0]

@@ -43,6 +43,7 @@ import anyio.to_thread
 
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
+from folkmoot.sync.log_thread import LogThread
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 R = TypeVar("R")
@@ -52,6 +53,8 @@ END_WITHIN_S = 2.0
 """
 LEAVE_WITHIN_S = 0.5
 """The end of the program waits so long for daemon threads to leave what a lock guards."""
+LOG_WITHIN_S = 0.5
+"""It waits so long for handlers to take what the event loop has logged; so does a fork."""
 STILL_S = 2.0
 """A fork waits so long for the event loop to stand still, if something blocks it."""
 _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
@@ -86,9 +89,11 @@ class Caller:
         """
 
     @property
-    def is_daemon(self) -> bool:
-        """Whether the program ends around it: not around the daemon that a fork was made of."""
-        return self.thread.daemon and self.thread is not threading.main_thread()
+    def is_alive(self) -> bool:
+        """Whether it runs. `Thread.is_alive` denies that after a signal has interrupted `join`."""
+        if self.thread is threading.main_thread():  # that one is listed for good
+            return self.thread.is_alive()
+        return self.thread in threading.enumerate()
 
     def why_interrupted(self) -> FolkmootError | None:
         """What its calls raise, as a grant that guards its code is lost. None: none is."""
@@ -239,8 +244,8 @@ class Call(Generic[R]):
                     self._value = await self._function()
                 if self._scope.cancelled_caught:
                     self.error = self._interruption or ClosedError("nobody waits for this call")
-        except asyncio.CancelledError:
-            self.error = _ended()
+        except asyncio.CancelledError as error:
+            self.error = _ended() if self._thread.is_closing else error  # else the application's
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
@@ -382,7 +387,7 @@ class LoopThread:
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop
         self.is_ending = False
-        """Whether the program ends: only daemons are left beside the thread that ends it."""
+        """Whether the program ends: nobody waits for other threads any more."""
         self.is_closing = False
         """Whether its sessions are being closed, then."""
         self._posted: deque[Callable[[], object]] = deque()
@@ -398,6 +403,7 @@ class LoopThread:
         self._is_ready.wait()
         if self._failure is not None:
             raise self._failure
+        self.logs = LogThread(lambda: self.is_here and _PROCESS.thread is self)
 
     @property
     def is_here(self) -> bool:
@@ -510,7 +516,7 @@ def run(
 
     Raises what it raises; LockLost or LeadershipLost where a grant that guards this code is lost
     (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
-    place of any error, in a daemon thread once the program's end has closed the sessions.
+    place of any error, in a thread that the program's end has left behind without sessions.
     """
     caller = _LOCAL.caller
     thread = _PROCESS.thread or _PROCESS.start()
@@ -535,7 +541,7 @@ def run(
         if error is not call.error and process is _PROCESS:
             with suppress(ClosedError):
                 thread.post(call.abandon)
-        if thread.is_closing and caller.is_daemon:
+        if is_left_behind(caller) and (thread.is_closing or isinstance(error, ClosedError)):
             end_daemon()
         raise
 
@@ -572,8 +578,11 @@ def run_later(function: Callable[[], Awaitable[object]]) -> None:
 
 
 def is_left_behind(caller: Caller) -> bool:
-    """Whether the program ends around this thread."""
-    return _PROCESS.thread is not None and _PROCESS.thread.is_ending and caller.is_daemon
+    """Whether the program ends around this thread. It need not be a daemon: a signal ends Python's
+    wait for the others.
+    """
+    is_ending = _PROCESS.thread is not None and _PROCESS.thread.is_ending
+    return is_ending and caller.thread is not threading.main_thread()
 
 
 class AtTheEnd(Protocol):
@@ -599,8 +608,15 @@ def _end_with_multiprocessing() -> None:
     for package in ("multiprocessing", "billiard"):  # Celery's is the second
         if f"{package}.util" in sys.modules:
             util: Any = import_module(f"{package}.util")  # another thread may still be loading it
-            if hasattr(util, "Finalize"):
-                util.Finalize(None, _end_in_worker, (package,), exitpriority=0)
+            if hasattr(util, "Finalize") and hasattr(util, "register_after_fork"):
+                _finalize_with(util, package, _PROCESS)
+                # A forkserver's child forgets finalizers after it has loaded the main module.
+                util.register_after_fork(_PROCESS, partial(_finalize_with, util, package))
+
+
+def _finalize_with(util: Any, package: str, process: Process) -> None:
+    if process is _PROCESS:
+        util.Finalize(None, _end_in_worker, (package,), exitpriority=0)
 
 
 def _end_in_worker(package: str) -> None:
@@ -654,6 +670,7 @@ def _end() -> None:
     run(finish, is_interruptible=False)
     if thread.is_closing:
         thread.stop()
+    thread.logs.flush(LOG_WITHIN_S)
 
 
 async def _have_left(me: Caller) -> bool:
@@ -684,6 +701,7 @@ def _before_fork() -> None:
     thread = _PROCESS.thread
     if thread is not None and not thread.is_here:
         thread.pause()
+        thread.logs.flush(LOG_WITHIN_S)
 
 
 def _after_fork() -> None:

@@ -110,8 +110,13 @@ def run(program: Program, backend: str, namespace: dict[str, Any]) -> None:
     async def main() -> None:
         import folkmoot
 
+        imported = re.compile(r"^import .*\bfolkmoot\b", re.MULTILINE)
+        is_to_paste = program.path.startswith(("README", "docs/primitives"))
+        assert not (is_to_paste and any(imported.search(text) for _, text in program.blocks)), (
+            "pasted into a function that has used `folkmoot` before, this import breaks it"
+        )
         async with folkmoot.open() as cluster:
-            namespace["cluster"] = cluster
+            namespace.update(cluster=cluster, folkmoot=folkmoot)
             for code in codes:
                 if inspect.iscoroutine(result := eval(code, namespace)):
                     await result

@@ -4,6 +4,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import select
 import signal
 import subprocess
@@ -704,6 +705,13 @@ def test_a_minus_behind_two_is_the_value(
     assert sys.stdin.buffer.tell() == 0
     run(*write.split(), "-")
     assert "piped" in run(*read.split()).out
+
+
+def test_a_producer_may_name_the_limits_of_its_queue(run: Run) -> None:
+    run("queue", "put", "--attempts", "3", "--size", "7", "limited", "x")
+    found = run("inspect", "limited").out
+    assert re.search(r"attempts_max\W+3", found)
+    assert re.search(r"size_max\W+7", found)
 
 
 def test_a_worker_that_cannot_run_its_command_leaves_the_items(run: Run, tmp_path: Path) -> None:

@@ -145,6 +145,64 @@ def test_a_program_that_ends_leaves_an_occurrence_to_others(
     assert cluster.schedule("ending").describe().fired == 0
 
 
+@pytest.mark.parametrize(
+    "work",
+    [
+        "jobs.run(lambda task: (signal_main(), task.lost.wait()))",
+        "held = cluster.lock('l').acquire(); signal_main(); held.lost.wait(); print(jobs.get())",
+    ],
+)
+def test_a_thread_that_a_signal_has_left_behind_loses_no_job(
+    cluster: folkmoot.sync.Cluster, url: str, work: str
+) -> None:
+    """It is no daemon, and after the interrupted `join` Python takes it for ended."""
+    jobs = cluster.queue(f"left/{len(work)}")
+    jobs.put("film")
+    text = f"""
+        import signal, threading, time
+        jobs, main = cluster.queue({jobs.name!r}), threading.main_thread().ident
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+
+        def signal_main():
+            while not any(f.f_code.co_name == "_shutdown" for f in frames(main)):
+                time.sleep(0.01)
+            time.sleep(0.1)
+            signal.pthread_kill(main, signal.SIGTERM)
+
+        def frames(ident):
+            frame = sys._current_frames()[ident]
+            while frame:
+                yield frame
+                frame = frame.f_back
+
+        def work():
+            {work}
+
+        sys.unraisablehook = lambda _: None
+        threading.Thread(target=work).start()
+    """
+    assert output_of(text, url) == ""
+    assert [(one.value, one.attempts) for one in jobs.next(2)] == [("film", 0)]
+
+
+def test_a_thread_holds_what_it_has_acquired_after_an_interrupted_join(url: str) -> None:
+    text = """
+        import signal, threading
+        signal.signal(signal.SIGALRM, lambda *_: sys.exit())
+
+        def work():
+            held = cluster.lock("interrupted").acquire()
+            signal.setitimer(signal.ITIMER_REAL, 0.1)
+            print(held.lost.wait(), held.held, flush=True)
+            held.release()
+
+        worker = threading.Thread(target=work, daemon=True)
+        worker.start()
+        worker.join()
+    """
+    assert output_of(text, url) == "True True\n"
+
+
 def test_a_leader_begins_no_job_when_the_program_ends(
     cluster: folkmoot.sync.Cluster, url: str
 ) -> None:

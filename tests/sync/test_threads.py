@@ -4,8 +4,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
+import itertools
+import logging
 import pickle  # noqa: TID251 - as multiprocessing does
+import re
 import sys
 import threading
 from collections.abc import Generator, Iterator
@@ -22,6 +26,8 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync import thread
+from folkmoot.sync.log_thread import LOGGERS
+from folkmoot.sync.lost import Lost
 
 
 @pytest.fixture(scope="module")
@@ -113,6 +119,7 @@ def test_a_body_hears_of_a_lost_lock_in_every_way(
                 cluster.map("m").set("after", 1)
     assert caught.value.cause == "evicted"
     assert caught.value.__cause__ is None
+    thread.this_process().start().logs.flush(10)
     assert "was lost at index" in caplog.text
     assert "the thread that it guards is told" in caplog.text
     assert not cluster.map("m").contains("after")
@@ -324,7 +331,91 @@ def test_a_client_that_ends_by_itself_says_why(
         cluster.counter("n").add(1)
     with pytest.raises(ZeroDivisionError):
         cluster.close()
+    thread.this_process().start().logs.flush(10)
     assert "the client has failed: ZeroDivisionError" in caplog.text
+
+
+def test_a_logging_handler_may_use_the_cluster(cluster: folkmoot.sync.Cluster) -> None:
+    """Reproduces an event loop that waited for the lock of a handler, which waited for it."""
+
+    class Publishing(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            cluster.topic("log").publish(record.getMessage())
+
+    async def log() -> None:
+        logging.getLogger("folkmoot.client").warning("from the loop")
+
+    handler = Publishing(logging.WARNING)
+    logging.getLogger().addHandler(handler)
+    try:
+        with cluster.topic("log").subscribe() as lines:
+            cluster.run(log)
+            assert lines.get(timeout=10) == folkmoot.Message("from the loop", mock.ANY, mock.ANY)
+    finally:
+        logging.getLogger().removeHandler(handler)
+
+
+def test_no_handler_is_at_work_while_a_fork_is_made(cluster: folkmoot.sync.Cluster) -> None:
+    """The child would find the lock of its stream taken."""
+    handled: list[int] = []
+
+    def slowly(_: logging.LogRecord) -> None:
+        handled.append(sum(range(100_000)))
+
+    async def log() -> None:
+        for _ in range(20):
+            logging.getLogger("folkmoot").warning("from the loop")
+
+    with mock.patch.object(logging.getLogger("folkmoot"), "callHandlers", slowly):
+        cluster.run(log)
+        thread._before_fork()
+        count = len(handled)
+        thread._after_fork()
+    assert count == 20
+
+
+def test_no_logger_of_the_event_loop_is_forgotten() -> None:
+    root = Path(folkmoot.__file__).parent
+    paths = [one for one in root.rglob("*.py") if not {"cli", "integrations"} & {*one.parts}]
+    texts = [one.read_text("utf-8") for one in paths]
+    assert {name for one in texts for name in re.findall(r'getLogger\("(.*?)"', one)} == {*LOGGERS}
+
+
+def test_lost_can_be_set_at_any_step_of_a_wait() -> None:
+    """Reproduces a signal's handler whose `close()` never ended: the wait held the event's lock."""
+    for step in range(12):
+        lost, steps = Lost(), itertools.count()
+
+        def trace(*_: object, lost: Lost = lost, steps: Any = steps, step: int = step) -> Any:
+            if next(steps) == step:
+                lost.set()
+            return trace
+
+        sys.settrace(trace)
+        try:
+            found = lost.wait(
+                None if step < 6 else 0
+            )  # the sixth step is the last before it blocks
+        finally:
+            sys.settrace(None)
+        assert found or step >= 6
+
+
+def test_a_generator_cannot_be_exclusive(cluster: folkmoot.sync.Cluster) -> None:
+    with pytest.raises(folkmoot.UsageError, match="without the lock"):
+        cluster.exclusive("rows")(lambda: (yield))
+
+
+def test_an_error_of_the_application_is_not_taken_for_one_of_ours(
+    cluster: folkmoot.sync.Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.map("m").set("k", 1)
+    with pytest.raises(asyncio.CancelledError):
+        cluster.map("m").modify("k", mock.Mock(side_effect=asyncio.CancelledError))
+    with cluster.map("m").watch() as changes, monkeypatch.context() as patch:
+        patch.setattr(thread.Call, "wait", mock.Mock(side_effect=TimeoutError("a signal's")))
+        with pytest.raises(TimeoutError, match="a signal's"):
+            changes.get(timeout=30)
 
 
 def test_a_cluster_that_could_not_start_is_started_by_a_later_call(tmp_path: Path) -> None:
@@ -355,6 +446,7 @@ def test_multiprocessing_may_still_be_loading(monkeypatch: pytest.MonkeyPatch) -
     half, whole = ModuleType("billiard.util"), ModuleType("billiard.util")
     ended: list[object] = []
     vars(whole)["Finalize"] = lambda *args, exitpriority: ended.append(args)
+    vars(whole)["register_after_fork"] = lambda *_: None
     monkeypatch.setitem(sys.modules, "billiard.util", half)
     monkeypatch.setattr(thread, "import_module", lambda name: whole if "b" in name else half)
     thread._end_with_multiprocessing()

@@ -278,8 +278,10 @@ class Client:
             if known.target.is_refused:
                 known.target.configure(type_version, config)
             elif held != (type_version, config or held[1]):  # who names none takes it as it is
-                text = f"{type_name} {name!r} is held here with version and configuration {held}"
-                warn(f"{text}; {(type_version, config)} is passed over")
+                is_same_version = held[0] == type_version
+                old, new = (held[1], config) if is_same_version else (held, (type_version, config))
+                text = f"{type_name} {name!r} is held here with {old}; {new} is passed over"
+                warn(f"{text}, as a resource keeps the settings that it was made with")
             return known
         target = self.core.targets.make(name, type_name, type_version, config)
         resource = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)

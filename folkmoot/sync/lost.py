@@ -1,0 +1,63 @@
+"""`grant.lost`: an event that the event loop can set without waiting for anybody."""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+
+class Lost(threading.Event):
+    """A `threading.Event` that has no lock which its users share.
+
+    The usual one has. A signal's handler that runs while `wait` holds it, and calls the cluster,
+    waits for an event loop that waits for that lock; one that raises may leave it taken for good.
+    """
+
+    def __init__(self) -> None:
+        self._flag = False
+        self._gates: set[threading.Lock] = set()
+        """One for each thread that waits."""
+        self._callbacks: deque[Callable[[], object]] = deque()
+
+    def is_set(self) -> bool:
+        """Whether it is set."""
+        return self._flag
+
+    def clear(self) -> None:
+        """Unset it."""
+        self._flag = False
+
+    def set(self) -> None:
+        """Set it, wake all that wait, and start the callbacks."""
+        self._flag = True
+        with suppress(KeyError):
+            while True:
+                self._gates.pop().release()
+        with suppress(IndexError):
+            while True:
+                _start(self._callbacks.popleft())
+
+    def wait(self, timeout: float | None = None) -> bool:
+        """Wait until it is set, at most for so many seconds; say whether it is."""
+        gate = threading.Lock()
+        gate.acquire()
+        try:
+            self._gates.add(gate)  # before the look at the flag: `set` sees it, or was before
+            if not self._flag:
+                gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
+        finally:
+            self._gates.discard(gate)
+        return self._flag
+
+    def add(self, callback: Callable[[], object]) -> None:
+        """Call this in a thread of its own once it is set; now, if it is."""
+        self._callbacks.append(callback)
+        if self._flag:
+            self.set()
+
+
+def _start(callback: Callable[[], object]) -> None:
+    with suppress(RuntimeError):  # the program ends: there are no new threads any more
+        threading.Thread(target=callback, name="folkmoot on_lost", daemon=True).start()
