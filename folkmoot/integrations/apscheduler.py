@@ -26,9 +26,19 @@ from functools import partial
 from typing import Any
 
 from apscheduler.events import EVENT_JOB_MODIFIED
+from apscheduler.jobstores.memory import MemoryJobStore
+from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
-from folkmoot.core.errors import PASSING, ClosedError, FolkmootError, NotHeld
+from folkmoot.core.errors import (
+    PASSING,
+    ClosedError,
+    FolkmootError,
+    NotHeld,
+    SessionClosed,
+    UsageError,
+)
 
 logger = logging.getLogger("folkmoot.apscheduler")
 
@@ -54,6 +64,10 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     a job by its `id`, or else by its name and trigger. A job that runs while the leadership is lost
     is not stopped: where that matters, it takes a lock of its own, and passes on its fencing token.
     """
+    if isinstance(scheduler, BlockingScheduler) and not isinstance(scheduler, BackgroundScheduler):
+        raise UsageError(
+            f"{scheduler!r} would never return from its start: take a BackgroundScheduler"
+        )
     runs = _Runs(cluster.map(f"{name}/runs", float))
     _come_before_jobs(scheduler, runs)
     scheduler.add_listener(lambda event: runs.modified.add(event.job_id), EVENT_JOB_MODIFIED)
@@ -68,13 +82,14 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
             scheduler.resume()
         try:
             while goes_on() and not term.lost.wait(LOOK_S):
-                pass
+                if _has_shared_store(scheduler):  # another process may have added a job
+                    scheduler.wakeup()
         finally:
             if scheduler.running:
                 scheduler.pause()
 
     def campaign() -> None:
-        with suppress(ClosedError):
+        with suppress(ClosedError, SessionClosed):
             while goes_on():
                 try:
                     cluster.election(name).run(lead)  # until the scheduler was shut down
@@ -82,6 +97,11 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
                     time.sleep(RETRY_S)
 
     threading.Thread(target=campaign, name=f"folkmoot {name}", daemon=True).start()
+
+
+def _has_shared_store(scheduler: Any) -> bool:
+    stores = [*scheduler._jobstores.values()]  # noqa: SLF001
+    return not all(isinstance(one, MemoryJobStore) for one in stores)
 
 
 def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:

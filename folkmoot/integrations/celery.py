@@ -17,6 +17,7 @@ import logging
 import socket
 from contextlib import ExitStack, suppress
 from datetime import datetime
+from hashlib import sha256
 from typing import Any
 
 from celery import beat
@@ -28,6 +29,9 @@ logger = logging.getLogger("folkmoot.celery")
 
 LOOK_S = 1.0
 """Seconds between two looks of a beat that does not lead."""
+UNKNOWN_S = 24 * 3600.0
+"""So long the last run is kept of a task that the leader does not know: another beat may."""
+KEY_BYTES_MAX = 256
 
 
 class Scheduler(beat.Scheduler):
@@ -59,7 +63,7 @@ class Scheduler(beat.Scheduler):
     def reserve(self, entry: Any) -> Any:
         """Note that a task is sent now, before it is: who leads next will not send it again."""
         following: Any = super().reserve(entry)
-        self._runs.set(entry.name, following.last_run_at.timestamp(), fence=self._term)
+        self._runs.set(_key(entry.name), following.last_run_at.timestamp(), fence=self._term)
         return following
 
     def close(self) -> None:
@@ -80,14 +84,15 @@ class Scheduler(beat.Scheduler):
         sent = dict(self._runs.items())
         for name, entry in self.schedule.items():
             zone = entry.default_now().tzinfo
-            sent_at = sent.pop(name, None)
+            sent_at = sent.pop(_key(name), None)
             if sent_at is None:  # it was never sent, whatever it says
                 first = self._first.get(name, entry.last_run_at) or entry.default_now()
                 sent_at = first.timestamp()
-                self._runs.set(name, sent_at, fence=term)  # or each restart would count anew
+            # Or each restart would count anew. It also ends the time to live that is given below.
+            self._runs.set(_key(name), sent_at, fence=term)
             entry.last_run_at = datetime.fromtimestamp(sent_at, zone)
-        for name in sent:  # not in the schedule any more: should it come back, it is a new one
-            self._runs.delete(name, fence=term)
+        for key in sent:  # removed from the schedule, or new in a deployment that is under way
+            self._runs.touch(key, UNKNOWN_S, fence=term)
         self._heap = None  # is made anew
         self._term = term
         return True
@@ -96,6 +101,12 @@ class Scheduler(beat.Scheduler):
         self._term = None
         with suppress(LeadershipLost):
             self._leading.close()
+
+
+def _key(name: str) -> str:
+    """Celery names a task that was given no name after its arguments, however long they are."""
+    data = name.encode()
+    return name if len(data) <= KEY_BYTES_MAX else f"{name[:40]} {sha256(data).hexdigest()}"
 
 
 def _name() -> str:

@@ -7,10 +7,11 @@ key of a map that lives for `membership_timeout` seconds (30) from its last hear
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 import attrs
@@ -25,18 +26,36 @@ from folkmoot.core.errors import (
     LockTimeout,
     NotHeld,
     OperationTimeout,
+    UsageError,
 )
 
 T = TypeVar("T")
 
+logger = logging.getLogger("folkmoot.tooz")
+
 MEMBERSHIP_S = 30.0
 """A member that has not been heard of for so long is none any more."""
+RETRY_S = 1.0
 CONNECT_S = 10.0
-"""`start` raises where no server has answered by then."""
+"""`start` raises where no server has answered by then; so do other calls, or after the URL's
+`timeout`, if that is less.
+"""
 
 
-def _text(name: bytes | str) -> str:
-    return name.decode() if isinstance(name, bytes) else name
+def _text(name: bytes | str, errors: str = "strict") -> str:
+    return name.decode(errors=errors) if isinstance(name, bytes) else name
+
+
+@contextmanager
+def _as_tooz_errors() -> Iterator[None]:
+    try:
+        yield
+    except OperationTimeout as error:
+        raise coordination.OperationTimedOut(str(error)) from error
+    except UsageError as error:
+        raise tooz.ToozError(str(error)) from error
+    except FolkmootError as error:
+        raise coordination.ToozConnectionError(str(error)) from error
 
 
 class Driver(coordination.CoordinationDriverCachedRunWatchers):
@@ -56,6 +75,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._member_id = self._me.encode()
         timeout = options.get("timeout", [MEMBERSHIP_S])
         self._membership_s = float(options.get("membership_timeout", timeout)[-1])
+        self._wait_s = min(float(timeout[-1]), CONNECT_S)
         self._leading: dict[bytes, folkmoot.sync.Term[str]] = {}
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
 
@@ -79,22 +99,22 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Make a group. The result raises GroupAlreadyExist."""
 
         def create() -> None:
-            if self._groups.create(_text(group_id), 0) is None:
+            if self._groups.create(_text(group_id), 0, timeout=self._wait_s) is None:
                 raise coordination.GroupAlreadyExist(group_id)
 
         return _result(create)
 
     def get_groups(self) -> Any:
         """Return the ids of all groups."""
-        return _result(lambda: [one.encode() for one, _ in self._groups.items()])
+        return _result(lambda: [*self._all(self._groups)])
 
     def delete_group(self, group_id: bytes) -> Any:
         """Delete a group. The result raises GroupNotCreated and GroupNotEmpty."""
 
         def delete() -> None:
-            if self._members(group_id).size():
+            if self._members(group_id).size(timeout=self._wait_s):
                 raise coordination.GroupNotEmpty(group_id)
-            self._groups.delete(_text(group_id))
+            self._groups.delete(_text(group_id), timeout=self._wait_s)
 
         return _result(delete)
 
@@ -102,8 +122,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Join a group. The result raises GroupNotCreated and MemberAlreadyExist."""
 
         def join() -> None:
-            members = self._members(group_id)
-            if members.create(self._me, capabilities, ttl=self._membership_s) is None:
+            if not self._enter(self._members(group_id).create, capabilities):
                 raise coordination.MemberAlreadyExist(group_id, self._me)
             self._joined_groups.add(group_id)
             self._capabilities[group_id] = capabilities
@@ -114,7 +133,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Leave a group. The result raises GroupNotCreated and MemberNotJoined."""
 
         def leave() -> None:
-            if self._members(group_id).delete(self._me) is None:
+            if self._members(group_id).delete(self._me, timeout=self._wait_s) is None:
                 raise coordination.MemberNotJoined(group_id, self._me)
             self._joined_groups.discard(group_id)
 
@@ -122,17 +141,17 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
 
     def get_members(self, group_id: bytes) -> Any:
         """Return the ids of a group's members."""
-        return _result(lambda: {one.encode() for one, _ in self._members(group_id).items()})
+        return _result(lambda: {*self._all(self._members(group_id))})
 
     def get_members_with_capabilities(self, group_id: bytes) -> Any:
         """Return the members, each with its capabilities."""
-        return _result(lambda: {one.encode(): has for one, has in self._members(group_id).items()})
+        return _result(lambda: self._all(self._members(group_id)))
 
     def get_member_capabilities(self, group_id: bytes, member_id: bytes) -> Any:
         """Return what a member has said of itself."""
 
         def get() -> Any:
-            entry = self._members(group_id).entry(_text(member_id))
+            entry = self._members(group_id).entry(_text(member_id), timeout=self._wait_s)
             if entry is None:
                 raise coordination.MemberNotJoined(group_id, member_id)
             return entry.value
@@ -148,8 +167,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Say something else of this member."""
 
         def update() -> None:
-            members = self._members(group_id)
-            if members.replace(self._me, capabilities, ttl=self._membership_s) is None:
+            if not self._enter(self._members(group_id).replace, capabilities):
                 raise coordination.MemberNotJoined(group_id, self._me)
             self._capabilities[group_id] = capabilities
 
@@ -161,15 +179,29 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """
         for group_id in list(self._joined_groups):
             members = self._members_of(group_id)
-            if members.touch(self._me, self._membership_s) is None:
-                members.create(self._me, self._capabilities[group_id], ttl=self._membership_s)
+            try:
+                if members.touch(self._me, self._membership_s, timeout=self._wait_s) is None:
+                    self._enter(members.create, self._capabilities[group_id])
+            except (
+                FolkmootError
+            ) as error:  # tooz would repeat it for ever, and `stop` wait for that
+                logger.warning("the heartbeat in group %r has failed: %s", group_id, error)
+                return min(RETRY_S, self._membership_s / 3)
         return self._membership_s / 3
+
+    def _enter(self, write: Callable[..., int | None], capabilities: object) -> bool:
+        """Write this member's key by `create` or `replace`; say whether that was done."""
+        done = write(self._me, capabilities, ttl=self._membership_s, timeout=self._wait_s)
+        return done is not None
+
+    def _all(self, found: folkmoot.sync.Map[Any]) -> dict[bytes, Any]:
+        return {key.encode(): value for key, value in found.items(timeout=self._wait_s)}
 
     def _members_of(self, group_id: bytes) -> folkmoot.sync.Map[Any]:
         return self._cluster.map(f"tooz/group/{_text(group_id)}")
 
     def _members(self, group_id: bytes) -> folkmoot.sync.Map[Any]:
-        if not self._groups.contains(_text(group_id)):
+        if not self._groups.contains(_text(group_id), timeout=self._wait_s):
             raise coordination.GroupNotCreated(group_id)
         return self._members_of(group_id)
 
@@ -181,6 +213,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self.run_elect_coordinator()
         return found
 
+    @_as_tooz_errors()
     def run_elect_coordinator(self) -> None:
         """Lead each group that has a hook for that and no leader."""
         for group_id, hooks in list(self._hooks_elected_leader.items()):
@@ -205,14 +238,16 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Return the id of the member that leads a group, or None."""
 
         def get() -> bytes | None:
-            leader = self._cluster.election(f"tooz/leader/{_text(group_id)}", str).leader()
+            election = self._cluster.election(f"tooz/leader/{_text(group_id)}", str)
+            leader = election.leader(timeout=self._wait_s)
             return leader.value.encode() if leader is not None and leader.value else None
 
         return _result(get)
 
     def get_lock(self, name: bytes) -> Lock:
         """Return the lock of that name."""
-        return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{_text(name)}"))
+        text = _text(name, errors="backslashreplace")
+        return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{text}"))
 
 
 @attrs.frozen(eq=False)
@@ -244,6 +279,7 @@ class Lock(ToozLock):
         """Whether this object holds it."""
         return self.acquired
 
+    @_as_tooz_errors()
     def acquire(
         self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
     ) -> bool:
@@ -286,9 +322,11 @@ class Lock(ToozLock):
             return False
         return True
 
+    @_as_tooz_errors()
     def break_(self) -> bool:
         """Take it from whoever holds it."""
-        evicted = [self._lock.evict(one.token) for one in self._lock.describe().holders]
+        holders = self._lock.describe(timeout=CONNECT_S).holders
+        evicted = [self._lock.evict(one.token, timeout=CONNECT_S) for one in holders]
         return any(evicted)
 
 
@@ -296,11 +334,8 @@ def _result(function: Callable[[], T]) -> Any:
     """Return what has been done already in the form in which tooz expects it."""
     future: Future[T] = Future()
     try:
-        future.set_result(function())
+        with _as_tooz_errors():
+            future.set_result(function())
     except tooz.ToozError as error:
         future.set_exception(error)
-    except OperationTimeout as error:
-        future.set_exception(coordination.OperationTimedOut(str(error)))
-    except FolkmootError as error:
-        future.set_exception(coordination.ToozConnectionError(str(error)))
     return coordination.CoordinatorResult(future)

@@ -31,6 +31,7 @@ class LogThread(logging.Filter):
         super().__init__()
         self._is_in_loop = is_in_loop
         self._waiting: SimpleQueue[logging.LogRecord | threading.Event] = SimpleQueue()
+        self._flushed: threading.Event | None = None
         threading.Thread(target=self._run, name="folkmoot.sync logs", daemon=True).start()
         for name in LOGGERS:
             logging.getLogger(name).addFilter(self)
@@ -44,10 +45,13 @@ class LogThread(logging.Filter):
         return False
 
     def flush(self, timeout_s: float) -> None:
-        """Wait until all that was logged so far is handled, at most for so long."""
-        done = threading.Event()
-        self._waiting.put(done)
-        done.wait(timeout_s)
+        """Wait until all that was logged so far is handled, at most for so long; not at all for
+        a handler that is still at what the last wait was for.
+        """
+        if self._flushed is None or self._flushed.is_set():
+            self._flushed = done = threading.Event()
+            self._waiting.put(done)
+            done.wait(timeout_s)
 
     def _run(self) -> None:
         while True:

@@ -114,22 +114,15 @@ class Caller:
             call = call.outer
 
 
-_CALLERS: WeakSet[Caller] = WeakSet()
-"""All threads of this process that have used this package, and live."""
-
-
 class _Local(threading.local):
-    def __init__(self) -> None:
+    def __init__(self, callers: WeakSet[Caller]) -> None:
         self.caller = Caller()
-        _CALLERS.add(self.caller)
-
-
-_LOCAL = _Local()
+        callers.add(self.caller)
 
 
 def this_caller() -> Caller:
     """Return the one that stands for this thread."""
-    return _LOCAL.caller
+    return this_process().local.caller
 
 
 class Call(Generic[R]):
@@ -483,6 +476,9 @@ class Process:
         self.number = os.getpid()
         self.thread: LoopThread | None = None
         self.lock = threading.RLock()
+        self.callers: WeakSet[Caller] = WeakSet()
+        """All its threads that have used this package, and live."""
+        self.local = _Local(self.callers)
 
     def start(self) -> LoopThread:
         """Return the thread; start it if this is the first call."""
@@ -500,8 +496,8 @@ class Process:
 
 
 _PROCESS = Process()
-_FORMER: list[Process] = []
-"""Those of the parent and its parents: kept, so that nothing in them is ever closed."""
+_CHILD_OF: dict[Process, Process] = {}
+"""Has those of the parent and its parents: kept, so that nothing in them is ever closed."""
 
 
 def run(
@@ -518,11 +514,10 @@ def run(
     (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
     place of any error, in a thread that the program's end has left behind without sessions.
     """
-    caller = _LOCAL.caller
-    thread = _PROCESS.thread or _PROCESS.start()
+    process = this_process()
+    caller, thread = process.local.caller, process.thread or process.start()
     if thread.is_here:
         raise UsageError("this runs in the event loop of folkmoot.sync, and may not wait for it")
-    process = _PROCESS
     call = Call(caller, thread, function, undo, is_interruptible=is_interruptible)
     # A signal's handler may raise between any two steps: what has begun is abandoned then. The call
     # is known before the look at the guards, so that a loss is noticed by one or the other.
@@ -557,17 +552,21 @@ def end_daemon() -> NoReturn:
 
 def this_process() -> Process:
     """Return the one that stands for this process: another one in a fork."""
+    process = _PROCESS
+    if process.number != os.getpid():  # uWSGI forks without telling Python
+        _forked(process)
     return _PROCESS
 
 
 def is_in_loop() -> bool:
     """Whether this is the event loop's thread."""
-    return _PROCESS.thread is not None and _PROCESS.thread.is_here
+    thread = this_process().thread
+    return thread is not None and thread.is_here
 
 
 def run_later(function: Callable[[], Awaitable[object]]) -> None:
     """Await `function()` in the event loop, if that runs, and wait for nothing."""
-    thread = _PROCESS.thread
+    thread = this_process().thread
     if thread is not None:
 
         async def call(_: object) -> None:
@@ -650,7 +649,7 @@ def _end_after_threads() -> None:
 
 
 def _end() -> None:
-    thread, me = _PROCESS.thread, _LOCAL.caller
+    thread, me = this_process().thread, this_caller()
     if thread is None or thread.is_closing:
         return
 
@@ -683,7 +682,7 @@ async def _have_left(me: Caller) -> bool:
 
 
 def _guards_beside(me: Caller) -> list[Guarding]:
-    others = [caller for caller in _CALLERS.copy() if caller is not me]
+    others = [caller for caller in _PROCESS.callers.copy() if caller is not me]
     return [guard for caller in others for guard in caller.living_guards()]
 
 
@@ -697,7 +696,7 @@ def _ask_to_leave(me: Caller) -> bool:
 
 
 def _before_fork() -> None:
-    _PROCESS.lock.acquire()
+    this_process().lock.acquire()
     thread = _PROCESS.thread
     if thread is not None and not thread.is_here:
         thread.pause()
@@ -710,13 +709,9 @@ def _after_fork() -> None:
     _PROCESS.lock.release()
 
 
-def _forked() -> None:
+def _forked(parent: Process | None = None) -> None:
     global _PROCESS  # noqa: PLW0603 - a fork is another process
-    _FORMER.append(_PROCESS)
-    _PROCESS = Process()
-    _CALLERS.clear()
-    _LOCAL.caller = Caller()
-    _CALLERS.add(_LOCAL.caller)
+    _PROCESS = _CHILD_OF.setdefault(parent or _PROCESS, Process())  # two threads may notice it
 
 
 def warn_of_blocking() -> None:

@@ -364,6 +364,23 @@ def test_a_fork_has_a_session_of_its_own(cluster: folkmoot.sync.Cluster, url: st
     cluster.lock("parent's").acquire_nowait().release()
 
 
+def test_so_has_a_fork_of_which_python_was_not_told(url: str) -> None:
+    """Reproduces workers of uWSGI, whose calls went to a thread that they did not have."""
+    text = """
+        import ctypes, time
+        with cluster.lock("uwsgi") as held:
+            loop = folkmoot.sync.thread.this_process().thread
+            loop.pause()
+            time.sleep(0.1)  # no other thread is to want the interpreter
+            if not ctypes.PyDLL(None).fork():
+                print(held.held, cluster.counter("requests").add(1, timeout=10), flush=True)
+                os._exit(0)
+            loop.resume()
+            os.wait()
+    """
+    assert output_of(text, url) == "False 1\n"
+
+
 def test_a_fork_that_has_run_its_parents_body_hears_of_it(url: str) -> None:
     text = """
         try:

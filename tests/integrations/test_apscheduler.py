@@ -7,10 +7,14 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
+from apscheduler.events import EVENT_JOB_EXECUTED
+from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
 from folkmoot.cli.processes import local_cluster
@@ -193,3 +197,26 @@ def test_a_job_that_is_told_to_run_now_does_so_under_the_next_leader_too() -> No
                 scheduler.pause()
                 scheduler.get_jobs()
                 scheduler.shutdown()
+
+
+def test_the_leader_finds_a_job_that_another_process_has_put_into_their_store(
+    tmp_path: Path,
+) -> None:
+    stores = [SQLAlchemyJobStore(f"sqlite:///{tmp_path}/jobs") for _ in range(2)]
+    leading, other = (BackgroundScheduler(jobstores={"default": one}) for one in stores)
+    ran, resumed = threading.Event(), threading.Event()
+    leading.add_listener(lambda _: ran.set(), EVENT_JOB_EXECUTED)
+    looked = stores[0].get_next_run_time
+    stores[0].get_next_run_time = lambda: (looked(), resumed.set())[0]  # type: ignore[func-returns-value]
+    with folkmoot.sync.open("memory://") as cluster, ExitStack() as ended:
+        for scheduler in (leading, other):
+            only_one(scheduler, cluster, "shared")
+            ended.callback(scheduler.shutdown)
+            assert resumed.wait(10)
+        other.add_job("os:getpid", misfire_grace_time=None)
+        assert ran.wait(10)
+
+
+def test_a_scheduler_that_blocks_is_refused() -> None:
+    with pytest.raises(folkmoot.UsageError, match="take a BackgroundScheduler"):
+        only_one(BlockingScheduler(), folkmoot.sync.open("memory://"), "blocks")

@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import tooz
+from tooz import coordination
 
 import folkmoot.sync
 from folkmoot.integrations.tooz import Lock
@@ -72,3 +74,18 @@ def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
         assert not lock.release()
         assert lock.acquired
         assert pool.submit(lock.release).result(10)
+
+
+def test_calls_end_in_an_outage(folkmoot_servers: Servers) -> None:
+    """Reproduces `get(timeout=2)` and `stop` that waited for as long as the outage took."""
+    driver = coordination.get_coordinator(f"{folkmoot_servers.url}?timeout=1", b"me")
+    driver.start(start_heart=True)
+    driver.create_group(b"g").get()
+    driver.join_group(b"g").get()
+    assert driver.get_lock(b"\xff").acquire()
+    folkmoot_servers._cluster.kill()
+    with pytest.raises(tooz.ToozError):
+        driver.get_members(b"g").get()
+    with pytest.raises(tooz.ToozError):
+        driver.get_lock(b"l").acquire(blocking=False)
+    driver.stop()

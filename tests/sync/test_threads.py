@@ -374,6 +374,25 @@ def test_no_handler_is_at_work_while_a_fork_is_made(cluster: folkmoot.sync.Clust
     assert count == 20
 
 
+def test_a_handler_that_is_stuck_is_waited_for_once(cluster: folkmoot.sync.Cluster) -> None:
+    """Reproduces a pool whose forks each stopped the event loop, until its locks were lost."""
+    logs, goes_on = thread.this_process().start().logs, threading.Event()
+
+    async def log() -> None:
+        logging.getLogger("folkmoot").warning("from the loop")
+
+    def stuck(_: logging.LogRecord) -> None:
+        goes_on.wait()
+
+    with mock.patch.object(logging.getLogger("folkmoot"), "callHandlers", stuck):
+        cluster.run(log)
+        logs.flush(0)
+        logs.flush(3600)
+        goes_on.set()
+        assert logs._flushed is not None
+        logs._flushed.wait()
+
+
 def test_no_logger_of_the_event_loop_is_forgotten() -> None:
     root = Path(folkmoot.__file__).parent
     paths = [one for one in root.rglob("*.py") if not {"cli", "integrations"} & {*one.parts}]

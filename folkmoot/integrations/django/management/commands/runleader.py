@@ -13,6 +13,7 @@ import os
 import sys
 from typing import Any
 
+import django
 from django.core.management.base import BaseCommand
 
 from folkmoot.integrations.django import url
@@ -38,6 +39,10 @@ class Command(BaseCommand):
             self.stderr.write("Which cluster? Set FOLKMOOT_URL, in the settings or the environment")
             sys.exit(2)
         environment = {**os.environ, "FOLKMOOT_URL": found}
-        manage = [sys.executable, sys.argv[0], *command]
+        if options["pythonpath"]:
+            paths = options["pythonpath"], os.environ.get("PYTHONPATH")
+            environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+        is_module = sys.argv[0] == django.__path__[0] + os.sep + "__main__.py"
+        manage = [sys.executable, *(("-m", "django") if is_module else sys.argv[:1]), *command]
         arguments = [sys.executable, "-m", "folkmoot", "elect", name, "--", *manage]
         os.execve(sys.executable, arguments, environment)  # noqa: S606 - none is wanted
