@@ -227,7 +227,7 @@ def lost_chunks_not_asked_for_again(self: SnapshotReceiver, now: float) -> None:
 
 
 @plants(CompactionPolicy, "shrink", part_of="lost_chunks_not_asked_for_again")
-def _no_other_snapshot(self: CompactionPolicy) -> None:
+def _no_other_snapshot(self: CompactionPolicy, now: float) -> None:
     """Else a new snapshot begins the transfer anew, and the bug only costs time."""
 
 

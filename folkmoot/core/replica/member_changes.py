@@ -257,7 +257,8 @@ class MemberChanges:
         """Whether a newcomer has not come closer for too long."""
         behind = self._replica.raft.last_index - known.get("match_index", 0)
         patience = self._patience.get(node_id)
-        is_sent = node_id in self._replica.snapshots.status()["sending"]
+        sending = self._replica.snapshots.sender.status().get(node_id)
+        is_sent = sending is not None and sending["received_bytes"] > 0  # not only offered
         if patience is None or behind < patience.behind or is_sent:
             self._patience[node_id] = _Patience(now, behind)
             return False

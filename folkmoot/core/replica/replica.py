@@ -165,7 +165,7 @@ class Replica:
         self.comparison = StateComparison(self)
         self.compacting = CompactionPolicy(kept, raft, multiplexer, storage)
         self.snapshots = Snapshots(
-            raft, self.compacting, storage, kept.transfer_bytes_per_s, self.post, self._trace
+            raft, self.compacting, storage, kept, self._free_memory, self.post, self._trace
         )
         self.reads = ReadQueue()
         self.member_types = MemberTypes(multiplexer.directory.calls())
@@ -189,6 +189,10 @@ class Replica:
         """The last entry that is committed, and durable here."""
         self.upkeep = Upkeep(self)
         self.router.is_unsettled = self.upkeep.is_unsettled
+
+    def _free_memory(self) -> int | None:
+        """Ask `free_memory`, which is set after this object was made."""
+        return self.free_memory()
 
     def _trace(self, event: object) -> None:
         """Pass an event on to `trace`, which is set after this object was made."""

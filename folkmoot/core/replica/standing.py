@@ -86,8 +86,8 @@ class Standing:
         """A server that knows no others begins a cluster then."""
         has_members = identity.node_id in replica.raft.configuration.members
         self._joined_at = None if self.founding or has_members else math.inf
-        """Since when this server, which has joined, waits for the first word of a member; infinity:
-        not a turn yet. None: it does not.
+        """Since when this server, which has joined, has heard no leader; infinity: not a turn yet.
+        None: it knows the members.
         """
         self._claims: dict[NodeId, str] = {}
         """Who has taken this server for a member of another cluster meanwhile."""
@@ -192,18 +192,20 @@ class Standing:
             self._replica.trace(WaitingForMembers(self.waiting()))
 
     def _notice_silence(self, now: float) -> None:
-        """A newcomer knows no members before one speaks to it. Stop where none does any more."""
+        """A newcomer knows no members before it has the snapshot, which may take hours. Stop where
+        no leader speaks to it any more.
+        """
         assert self._joined_at is not None, "it has members already"
         if self._replica.raft.configuration.everyone:
             self._joined_at = None
-        elif self._joined_at == math.inf:
+        elif self._joined_at == math.inf or self._replica.raft.is_led(now):
             self._joined_at = now
         elif now >= self._joined_at + SPOKEN_TO_S:
             own = self._replica.greeting.own
             self.not_a_member = NotAMember(
-                f"no member has spoken to this server for {SPOKEN_TO_S:g} s since it joined, so it "
-                f"has been given up. Can the others reach {own.peer_address}? Start it again then, "
-                "with --join"
+                f"no member has spoken to this server for {SPOKEN_TO_S:g} s, and it has no data "
+                f"yet: it has been given up. Can the others reach {own.peer_address}? Start it "
+                "again then, with --join"
             )
 
     def first_levels(self) -> Levels:

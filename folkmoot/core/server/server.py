@@ -62,7 +62,7 @@ from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.recovery import is_unused
+from folkmoot.core.storage.recovery import has_no_log, is_unused
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
@@ -195,9 +195,9 @@ class Server:
         found = None
         if manifest.NAME in self._files.list():
             found = manifest.load_manifest(self._files).identity
-        if config.join.addresses and is_unused(self._files):
+        if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)
-            return await join(self.transport, config, identity.directory_id, levels, calls)
+            return await join(self.transport, config, directory_id, levels, calls)
         if found is None or found.is_blank:
             if config.join.replaces or not config.join.votes:
                 raise ConfigError(
@@ -211,6 +211,18 @@ class Server:
         if config.members and is_listed:
             return identity
         return attrs.evolve(identity, node_id=NodeId(0))
+
+    def _joins_as(self, new_id: bytes) -> bytes | None:
+        """Return the directory id under which it has to ask to be taken in; None: it is a member.
+
+        A newcomer that has none of the log yet may have been given up while it was down. If not,
+        the cluster knows its id, and it goes on with what it has received.
+        """
+        if is_unused(self._files):
+            return new_id
+        found = manifest.load_manifest(self._files)
+        is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
+        return found.directory_id if not is_first and has_no_log(self._files, found) else None
 
     async def _recover(self, store: LogStore) -> None:
         config = self.config

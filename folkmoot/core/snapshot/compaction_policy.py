@@ -139,10 +139,12 @@ class CompactionPolicy:
         self._wanted = max(self._wanted, index)
         return False
 
-    def shrink(self) -> None:
+    def shrink(self, now: float) -> None:
         """Ask for a new snapshot if that may be smaller: a follower has no room for this one."""
         if self._multiplexer.anything_died:
             self.want(self._multiplexer.index)
+        # An earlier compaction may have spared the files that the offer has pinned until now.
+        self._may_be_unclean, self._trim_at = True, now + TRIM_S
 
     def keep_room(self, free_bytes: int) -> int:
         """See to it that the next compaction fits on the disk; return the reserve that this takes.

@@ -30,6 +30,8 @@ from folkmoot.core.state.multiplexer import Multiplexer
 
 RECORDS_PER_STEP = 64
 """A step restores so many records, or one block of entries."""
+MEMORY_LOOK_S = 0.01
+"""So often it is looked how much memory is left meanwhile."""
 
 
 class ReceivedSnapshot(SnapshotSource, Protocol):
@@ -73,7 +75,11 @@ class SnapshotInstall:
         receiver: SnapshotReceiver,
         compacting: CompactionPolicy,
         storage: InstallPort,
+        free_memory: Callable[[], int | None],
+        memory_reserve_bytes: int,
     ) -> None:
+        self._free_memory = free_memory
+        self._reserve_bytes = memory_reserve_bytes
         self._raft = raft
         self._receiver = receiver
         self._compacting = compacting
@@ -90,6 +96,9 @@ class SnapshotInstall:
         self._configuration: Configuration | None = None
         self._point = LogPoint()
         self._transfer = 0
+        self._least_free_bytes = 0
+        """Of memory: with less, restoring is given up."""
+        self._look_at = 0.0
 
     @property
     def is_restoring(self) -> bool:
@@ -113,7 +122,7 @@ class SnapshotInstall:
         if self.phase is InstallState.IDLE:
             if self._receiver.is_complete:
                 self._begin(present)
-        elif self.phase is InstallState.RESTORING:
+        elif self.phase is InstallState.RESTORING and self._has_memory(now):
             return self._restore()
         elif self.phase is InstallState.READY:
             self._install(now)
@@ -127,6 +136,19 @@ class SnapshotInstall:
         self._source = self._storage.received()
         self._steps = self._restoring(present, self._source)
         self.phase = InstallState.RESTORING
+        # A server that is low already may take half of what it has: a small snapshot is its cure.
+        self._least_free_bytes = min(self._reserve_bytes, self._free_memory() or 0) // 2
+
+    def _has_memory(self, now: float) -> bool:
+        """Give up where the new state does not fit beside the old: that would end each start."""
+        if not self._least_free_bytes or now < self._look_at:
+            return True
+        self._look_at, free_bytes = now + MEMORY_LOOK_S, self._free_memory()
+        if free_bytes is None or free_bytes >= self._least_free_bytes:
+            return True
+        self._clear()
+        self._receiver.too_large(free_bytes)
+        return False
 
     def _restoring(self, present: Multiplexer, source: ReceivedSnapshot) -> Iterator[int]:
         self._state = yield from present.successor(source)

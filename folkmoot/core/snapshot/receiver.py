@@ -34,7 +34,12 @@ from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.frames import CHUNK_BYTES, Ask, Chunk, Damaged, Offer, SnapshotMessage
 from folkmoot.core.snapshot.jobs import BeginReceiving, CheckReceived, DiscardReceived, Receive
-from folkmoot.core.snapshot.trace import SnapshotBegun, SnapshotDelayed, SnapshotRefused
+from folkmoot.core.snapshot.trace import (
+    SnapshotBegun,
+    SnapshotDelayed,
+    SnapshotRefused,
+    SnapshotTooLarge,
+)
 from folkmoot.core.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
@@ -56,7 +61,7 @@ Place = tuple[int, int]
 
 @attrs.define
 class _Refusal:
-    """An archive that was damaged again."""
+    """An archive that was damaged again, or did not fit into memory."""
 
     archive_id: bytes
     length_s: float
@@ -217,11 +222,20 @@ class SnapshotReceiver:
         self._first = 0
         self._damages += 1
         if not damaged or self._damages > DAMAGES_MAX:
-            last = self._refusal
-            length_s = 2 * last.length_s if last and last.archive_id == self._id else PAUSE_S
-            self._refusal = _Refusal(self._id, min(length_s, REFUSAL_MAX_S))
-            self._tell(SnapshotRefused(table.point.index, self._leader, self._refusal.length_s))
-            self.give_up()
+            self._tell(SnapshotRefused(table.point.index, self._leader, self._refuse()))
+
+    def too_large(self, free_bytes: int) -> None:
+        """What was received does not fit into memory beside the present state."""
+        assert self.table is not None, "nothing was received"
+        self._tell(SnapshotTooLarge(self.table.point.index, free_bytes, self._refuse()))
+
+    def _refuse(self) -> float:
+        """Give the archive up, and take no offer of it for a while; return for how long."""
+        last = self._refusal
+        length_s = 2 * last.length_s if last and last.archive_id == self._id else PAUSE_S
+        self._refusal = _Refusal(self._id, min(length_s, REFUSAL_MAX_S))
+        self.give_up()
+        return self._refusal.length_s
 
     def _refuses(self, offered_id: bytes, now: float) -> bool:
         refusal = self._refusal

@@ -87,7 +87,7 @@ class SnapshotSender:
         reads: ArchiveReads,
         send: Callable[[NodeId, SnapshotMessage], None],
         tell: Callable[[TraceEvent], None],
-        shrink: Callable[[], None],
+        shrink: Callable[[float], None],
     ) -> None:
         """`shrink` asks for a smaller snapshot, if there can be one."""
         self._shrink = shrink
@@ -134,7 +134,7 @@ class SnapshotSender:
             return
         if any(now >= one.silent_at and not one.has_begun for one in self._sendings.values()):
             self._rests_until = now + REST_S
-            self._shrink()
+            self._shrink(now)
         rests = now < self._rests_until
         for peer, one in list(self._sendings.items()):
             is_over = now >= one.silent_at or not self._raft.needs_snapshot(peer)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from folkmoot.core.config import StorageConfig
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.backups import Backups
@@ -43,18 +44,21 @@ class Snapshots:
         raft: Raft,
         compacting: CompactionPolicy,
         storage: SnapshotPort,
-        bytes_per_s: int,
+        config: StorageConfig,
+        free_memory: Callable[[], int | None],
         post: Callable[[NodeId, bytes], None],
         tell: Callable[[TraceEvent], None],
     ) -> None:
         """`post` sends a frame to another member, `tell` says what an operator should know."""
-        self._reads = ArchiveReads(storage, bytes_per_s)
+        self._reads = ArchiveReads(storage, config.transfer_bytes_per_s)
         self.backups = Backups(raft, compacting, self._reads)
         self.sender = SnapshotSender(
             raft, storage, self._reads, self._send, tell, compacting.shrink
         )
         self.receiver = SnapshotReceiver(raft, storage, self._send, tell)
-        self.install = SnapshotInstall(raft, self.receiver, compacting, storage)
+        self.install = SnapshotInstall(
+            raft, self.receiver, compacting, storage, free_memory, config.memory_reserve_bytes
+        )
         self._post = post
         self._tell = tell
 

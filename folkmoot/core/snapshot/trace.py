@@ -52,6 +52,23 @@ class SnapshotRefused(TraceEvent):
 
 
 @attrs.frozen
+class SnapshotTooLarge(TraceEvent):
+    """Memory ran low while a snapshot was restored beside the present state."""
+
+    severity: ClassVar[str] = "error"
+    index: int
+    free_bytes: int
+    retry_in_s: float
+
+    def __str__(self) -> str:
+        return (
+            f"the snapshot up to {self.index} does not fit into memory beside the old state: only "
+            f"{self.free_bytes} bytes were left. It is tried again in {self.retry_in_s:g} s. Give "
+            "this server more memory, delete data, or start it on an empty directory with --join"
+        )
+
+
+@attrs.frozen
 class SnapshotOvertaken(TraceEvent):
     """The log was trimmed beyond a snapshot that was being sent, so a newer one is sent."""
 

@@ -38,7 +38,7 @@ import attrs
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.identity import Identity
+from folkmoot.core.identity import NO_CLUSTER, Identity
 from folkmoot.core.log_write import BEGINNING
 from folkmoot.core.storage import hard_state, manifest, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
@@ -194,20 +194,39 @@ def is_unused(files: Files) -> bool:
     found = manifest.load_manifest(files)
     if found.identity.is_blank:
         return True
+    return has_no_log(files, found) and HardStateFile.load(files).state.term == 0
+
+
+def has_no_log(files: Files, found: Manifest) -> bool:
+    """Whether a directory holds neither an entry nor a snapshot."""
     if len(found.segments) > 1 or found.compaction != BEGINNING or found.start != BEGINNING:
         return False
     name = segment.segment_name(found.segments[0].segment_id)
-    if any_but_zero(files.read(name), HEADER_BYTES):
-        return False
-    return HardStateFile.load(files).state.term == 0
+    return not any_but_zero(files.read(name), HEADER_BYTES)
 
 
 def _forget_unused(files: Files, identity: Identity) -> None:
-    """Give up a directory of which nothing has come: its server has joined a cluster anew."""
-    if manifest.NAME in files.list():
-        found = manifest.load_manifest(files)
-        if found.directory_id != identity.directory_id and is_unused(files):
-            files.unlink(manifest.NAME)
+    """Give up a directory of which nothing has come: its server has joined a cluster anew.
+
+    Under the same directory id it has only where it had heard a leader, and was given up.
+    """
+    if manifest.NAME not in files.list():
+        return
+    found = manifest.load_manifest(files)
+    if found.directory_id != identity.directory_id:
+        is_forgotten = is_unused(files)
+    else:
+        is_other = (found.node_id, found.cluster_id) != (identity.node_id, identity.cluster_id)
+        is_forgotten = is_other and found.is_founded and has_no_log(files, found)
+    if not is_forgotten:
+        return
+    if manifest.NEW_NAME in files.list():
+        files.unlink(manifest.NEW_NAME)
+    # Blank first: after a crash in between, a directory without a hard state is still unused.
+    manifest.replace_manifest(files, attrs.evolve(found, cluster_id=NO_CLUSTER, is_founded=False))
+    for name in (hard_state.NAME, manifest.NAME):
+        if name in files.list():
+            files.unlink(name)
             files.sync_dir()
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import pairwise
+from itertools import pairwise, repeat
 from typing import Any
 
 import attrs
@@ -22,6 +22,7 @@ from folkmoot.core.types import NodeId
 from tests.core.known import known_by
 from tests.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
 from tests.core.replica.test_client_turns import Client
+from tests.core.transfers import grown, used_bytes
 
 
 def cluster(count: int = 3) -> Members:
@@ -457,6 +458,27 @@ def test_a_newcomer_that_no_member_speaks_to_stops() -> None:
     assert "no member has spoken to this server for 120 s" in reason(newcomer)
 
 
+def test_a_newcomer_waits_for_a_snapshot_that_takes_long() -> None:
+    """Reproduces one that stopped after two minutes, amid its transfer."""
+    world = Members(disks=grown())
+    world.start(1, 2)
+    newcomer = world.join()
+    world.until(lambda: newcomer.replica.snapshots.install.phase == "restoring")
+    newcomer.replica.snapshots.install._steps = repeat(0)
+    world.run(SPOKEN_TO_S + 5)
+    assert newcomer.replica.standing.not_a_member is None
+    assert newcomer.node_id in present(world).members
+
+
+def test_a_newcomer_without_room_for_the_snapshot_is_given_up() -> None:
+    """Reproduces one that kept its place, as the offers counted as progress."""
+    world = Members(disks=grown())
+    world.start(1, 2)
+    newcomer = world.join()
+    newcomer.files.capacity_bytes = used_bytes(newcomer) + 5000
+    world.until(lambda: newcomer.node_id not in present(world).members, seconds=GIVE_UP_S + 5)
+
+
 def test_who_answered_before_it_was_asked_does_not_count_however_late_it_is_looked_at() -> None:
     """Reproduces a removal behind which there was no leader: the server had stood still."""
     world = cluster()
@@ -493,9 +515,8 @@ def test_a_newcomer_is_not_given_up_while_it_is_sent_a_snapshot(
     """That may take long, and its log comes no closer until then."""
     world = cluster()
     world.join().kill()
-    snapshots = world.leader.replica.snapshots
-    told = {**snapshots.status(), "sending": {4: {}}}
-    monkeypatch.setattr(snapshots, "status", lambda: told)
+    sender = world.leader.replica.snapshots.sender
+    monkeypatch.setattr(sender, "status", lambda: {4: {"received_bytes": 1}})
     world.run(3 * GIVE_UP_S)
     assert present(world).learners == {4}
     monkeypatch.undo()

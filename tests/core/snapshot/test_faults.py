@@ -35,6 +35,7 @@ from folkmoot.core.snapshot.trace import (
     SnapshotDiscarded,
     SnapshotRefused,
     SnapshotTaken,
+    SnapshotTooLarge,
 )
 from folkmoot.core.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.stored_snapshot import file_names
@@ -278,6 +279,43 @@ def test_a_snapshot_that_is_not_taken_up_is_made_anew_once_it_can_be_smaller() -
     for number in range(60):
         world.take(f"key {number}")
     world.until(lambda: follower.events(SnapshotTaken), seconds=20)
+
+
+def test_so_it_is_after_a_compaction_that_has_spared_the_files_on_offer() -> None:
+    """Reproduces a backup that left the snapshot of a cleared map as large as it was."""
+    storage = attrs.evolve(STORAGE, compaction_log_bytes=1 << 20, reserve_bytes=1 << 20)
+    world = Members(disks=grown(), storage=storage)
+    world.start()
+    leader, follower = world.elect(), world[3]
+    leader.files.capacity_bytes = used_bytes(leader) + storage.reserve_bytes * 9 // 8
+    follower.files.capacity_bytes = used_bytes(follower) + STORAGE.log_room_bytes + 4000
+    world.until(lambda: follower.events(SnapshotDelayed))
+    world.open()
+    for number in range(60):
+        world.take(f"key {number}")
+    world.run(1)
+    index = leader.replica.multiplexer.index
+    leader.replica.compacting.want(index)
+    leader.replica.upkeep.look()
+    world.until(lambda: leader.replica.compacting.index >= index)
+    world.until(lambda: follower.events(SnapshotTaken), seconds=20)
+
+
+def test_a_snapshot_that_does_not_fit_into_memory_is_given_up() -> None:
+    """Reproduces a member that died at each start, with two states in its memory."""
+    world = Members(disks=grown())
+    world.storage[3] = attrs.evolve(STORAGE, memory_reserve_bytes=1000)
+    world.start()
+    follower = world[3]
+    install = follower.replica.snapshots.install
+    follower.replica.free_memory = lambda: 499 if install._least_free_bytes else 5000
+    world.run(25)
+    assert [one.retry_in_s for one in follower.events(SnapshotTooLarge)][:1] == [10]
+    assert "more memory" in str(follower.events(SnapshotTooLarge)[0])
+    assert not follower.events(SnapshotTaken)
+    follower.replica.free_memory = lambda: 100  # low, and it gets no lower
+    world.settle(60)
+    assert len(follower.events(SnapshotTaken)) == 1
 
 
 @pytest.mark.parametrize("free_bytes", [2000, 100_000, 1 << 30])

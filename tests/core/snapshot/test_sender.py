@@ -86,7 +86,7 @@ class Leader:
             self.reads,
             lambda peer, message: self.sent.append((peer, message)),
             self.told.append,
-            lambda: None,
+            lambda now: None,
         )
 
     def post(self, job: Job, then: Callable[[Any], None]) -> None:

@@ -61,6 +61,32 @@ def test_a_power_cut_while_a_directory_is_made_leaves_one_that_opens(is_again: b
             assert open_log(files, identity=NEWCOMER).identity == NEWCOMER
 
 
+def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id() -> None:
+    """Whenever the power is cut. Its term would have had the directory refused."""
+    again = attrs.evolve(MEMBER, node_id=MEMBER.node_id + 1)
+    for step in itertools.count(1):
+        for seed in range(12):
+            files = joined()
+            HardStateFile.load(files).replace(HardState(3))
+            files.cut_power_at = files.operations + step
+            try:
+                assert open_log(files, identity=again).hard_state == HardState()
+            except PowerCut:
+                files.crash(Random(seed), survive=0.5)
+            else:
+                return
+            # As a server does: it asks under a new directory id where this one is unused.
+            wanted = NEWCOMER if is_unused(files) else again
+            assert open_log(files, identity=wanted).identity == wanted
+
+
+def test_a_directory_with_a_log_is_never_given_to_another_id() -> None:
+    files = joined()
+    files.write(FIRST, HEADER_BYTES, b"a record")
+    with pytest.raises(StorageError, match="belongs to node"):
+        open_log(files, identity=attrs.evolve(MEMBER, node_id=MEMBER.node_id + 1))
+
+
 @pytest.mark.parametrize("intact", [0, 1])
 def test_one_slot_with_a_term_is_enough_to_miss_the_manifest(intact: int) -> None:
     files = joined()
