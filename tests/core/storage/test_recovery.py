@@ -20,6 +20,7 @@ from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.recovery import highest_claim, is_unused
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record, segment_name
+from folkmoot.core.types import NodeId
 from tests.core.storage.support import OWNER, Log, Watched, batch, batches, lose_power, open_log
 from tests.core.storage.test_compaction_crashes import Transfer
 from tests.core.storage.transfers import install, receive
@@ -63,7 +64,7 @@ def test_a_power_cut_while_a_directory_is_made_leaves_one_that_opens(is_again: b
 
 def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id() -> None:
     """Whenever the power is cut. Its term would have had the directory refused."""
-    again = attrs.evolve(MEMBER, node_id=MEMBER.node_id + 1)
+    again = attrs.evolve(MEMBER, node_id=NodeId(MEMBER.node_id + 1))
     for step in itertools.count(1):
         for seed in range(12):
             files = joined()
@@ -84,7 +85,7 @@ def test_a_directory_with_a_log_is_never_given_to_another_id() -> None:
     files = joined()
     files.write(FIRST, HEADER_BYTES, b"a record")
     with pytest.raises(StorageError, match="belongs to node"):
-        open_log(files, identity=attrs.evolve(MEMBER, node_id=MEMBER.node_id + 1))
+        open_log(files, identity=attrs.evolve(MEMBER, node_id=NodeId(MEMBER.node_id + 1)))
 
 
 @pytest.mark.parametrize("intact", [0, 1])
