@@ -14,7 +14,9 @@ from anyio.abc import TaskGroup, TaskStatus
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
+from folkmoot.core.log_write import HardState
 from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
@@ -171,6 +173,26 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> 
     second = await machines.start(2, "m1:2")
     await until(lambda: has_settled(first, [1, second.status()["node_id"]]))
     assert second.status()["node_id"] == 3
+
+
+@pytest.mark.parametrize("is_given_up", [False, True])
+async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
+    machines: Machines, is_given_up: bool
+) -> None:
+    """Reproduces one that was given up meanwhile, and could never join from its directory."""
+    first = await machines.start(1)
+    await until(lambda: has_settled(first, [1]))
+    first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
+    await machines.start(2, "m1:2")
+    await machines.stop(2, 1)
+    HardStateFile.load(machines.disks[2]).replace(HardState(1))
+    first = await machines.start(1)
+    if is_given_up:
+        await until(lambda: remove([first], 2))
+        await until(lambda: has_settled(first, [1]))
+    second = await machines.start(2, "m1:2")
+    await until(lambda: has_settled(first, [1, 3 if is_given_up else 2]))
+    assert second.failed is None
 
 
 async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Machines) -> None:

@@ -37,6 +37,8 @@ DUE_SHARE = 256
 """It fires one in so many of all that there are on top. Else a client that goes on setting more
 than DUE_MAX in each batch would make what is overdue grow for as long as it does.
 """
+OLDEST_SHARE = 8
+"""One in so many parts of what a batch tells of ended sessions is kept for the oldest of them."""
 
 
 class EntryFrame:
@@ -109,7 +111,8 @@ class EntryFrame:
         """Go on with sessions that have ended or were cut before, as far as one batch goes.
 
         Deadlines came first, and leave some room. The session with the least left is next: a client
-        may wait for its one lock.
+        may wait for its one lock. But the oldest that has ended gets a share first, or a stream of
+        smaller ones would keep its locks held for as long as it lasts.
         """
         context, sessions, time = self.context, self._sessions, self.context.time
         leaving = sessions.leaving.values() if time >= sessions.leave_at else ()
@@ -117,6 +120,13 @@ class EntryFrame:
             return
         told_max = context.told + context.aside_max(is_going_on=True)
         work = [one for one in leaving if sessions.over_at(one) <= time]
+        if work and len(work) + len(sessions.cut) > 1 and not context.is_first_release:
+            oldest = min(work, key=lambda one: one.id)
+            share = context.aside_max() // OLDEST_SHARE + 1
+            self._ends.tell_resources(oldest, context.told + share)
+            if not oldest.opened:
+                work.remove(oldest)
+            told_max = max(told_max, context.told + 1)  # the next has its turn in any case
         work += sessions.cut.values()
         for session in sorted(work, key=_what_is_left):
             tell = self._ends.tell_resources if session.ended else self._tell_session

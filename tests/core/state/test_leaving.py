@@ -73,6 +73,21 @@ def test_several_sessions_that_end_together_are_no_more_work_in_one_batch() -> N
     same_everywhere(log)
 
 
+def test_a_stream_of_small_sessions_does_not_keep_the_locks_of_a_large_one() -> None:
+    """Reproduces seed 385737: the session with most left was not next for five seconds."""
+    log = Log(LimitsConfig())
+    holder, waiter, _ = holder_and_waiter(log)
+    small = [log.client(str(number), 10_000) for number in range(6 * COUNT)]
+    for client in small:
+        client.open("one")
+    holder.close()
+    for start in range(0, len(small), 6):
+        log.batch(*(encode_close(client.id) for client in small[start : start + 6]))
+    assert log.mux.sessions.leaving, "the stream was more than the batches could tell"
+    assert len(waiter.events()) == COUNT
+    same_everywhere(log)
+
+
 def test_what_is_left_of_a_session_is_a_part_of_the_state_and_small() -> None:
     log = Log(LimitsConfig())
     holder, waiter, resources = holder_and_waiter(log)
