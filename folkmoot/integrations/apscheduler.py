@@ -175,6 +175,7 @@ class _Runs:
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
             late_s = max((job.misfire_grace_time or KEPT_S) + _spread_s(job) for job in jobs)
             ttl = min(late_s, KEPT_S) + CLOCKS_S
+            term.check()  # else the write would wait for a new session, through a whole outage
             self._last.set_many(last, ttl=ttl, fence=term)
         return claimed
 

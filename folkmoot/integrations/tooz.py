@@ -286,8 +286,11 @@ class Lock(ToozLock):
         """Wait for the lock, for ever or for so many seconds; tell whether it was granted."""
         me = threading.get_ident()
         with self._changing:
-            # What this thread has lost, it need not release any more.
-            self._acquired = [one for one in self._acquired if one.thread != me or one.grant.held]
+            # What this thread has lost, it need not release any more. If it does, that must not
+            # hit another thread's grant, so the last one is kept.
+            lost = [one for one in self._acquired if one.thread == me and not one.grant.held]
+            for one in lost[:-1]:
+                self._acquired.remove(one)
             for one in self._acquired:
                 if shared and one.is_shared and one.grant.held:
                     self._acquired.append(_Acquired(one.grant, shared))

@@ -13,8 +13,8 @@ import asyncio
 import logging
 import threading
 import warnings
-from collections.abc import Awaitable, Callable, Iterable
-from contextlib import ExitStack, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial, wraps
 from inspect import (
     isasyncgenfunction,
@@ -22,6 +22,7 @@ from inspect import (
     iscoroutine,
     iscoroutinefunction,
     isgeneratorfunction,
+    unwrap,
 )
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
@@ -591,6 +592,25 @@ def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
     return call
 
 
+def _has_run(function: Callable[..., Any], answer: R) -> R:
+    """Return a function's answer. Raises where its body is yet to run, without the grant."""
+    if isawaitable(answer):
+        if iscoroutine(answer):
+            answer.close()
+        raise WrongFunction(
+            f"{function!r} is `async def`, which threads do not run: write `def`, or use "
+            "`folkmoot` in place of `folkmoot.sync`"
+        )
+    if isinstance(answer, Generator | AsyncGenerator | AbstractContextManager):
+        inner = unwrap(function)
+        if isgeneratorfunction(inner) or isasyncgenfunction(inner):
+            raise WrongFunction(
+                f"{function!r} is a generator, whose body would not run now: write it without "
+                "`yield`"
+            )
+    return answer
+
+
 def call_under(
     cluster: ClusterBase, function: Callable[[Any], R], kind: Callable[[ClusterBase, Any], Grant]
 ) -> Callable[[Any], Awaitable[R]]:
@@ -607,14 +627,7 @@ def call_under(
                 answer = function(term)
             finally:
                 term._body.leave(entered)  # noqa: SLF001
-            if isawaitable(answer):
-                if iscoroutine(answer):
-                    answer.close()
-                raise WrongFunction(
-                    f"{function!r} is `async def`, which threads do not run: write `def`, or use "
-                    "`folkmoot` in place of `folkmoot.sync`"
-                )
-            return answer
+            return _has_run(function, answer)
 
         holding.end_body()  # not this task runs it, but the thread
         holding.begin_body(call.caller)
@@ -703,7 +716,7 @@ def exclusive(
                 raise
             try:
                 with grant:
-                    return function(*args, **options)
+                    return _has_run(function, function(*args, **options))
             except BaseException:  # Ctrl-C, perhaps, as it was entered
                 _give_back(grant)
                 raise

@@ -18,7 +18,7 @@ from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
 from folkmoot.cli.processes import local_cluster
-from folkmoot.integrations.apscheduler import only_one
+from folkmoot.integrations.apscheduler import _Runs, only_one
 from folkmoot.sync import thread
 
 pytestmark = pytest.mark.e2e
@@ -215,6 +215,23 @@ def test_the_leader_finds_a_job_that_another_process_has_put_into_their_store(
             assert resumed.wait(10)
         other.add_job("os:getpid", misfire_grace_time=None)
         assert ran.wait(10)
+
+
+def test_a_leader_that_has_lost_its_term_does_not_ask_the_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Reproduces `get_jobs` and `shutdown` that hung behind that write for a whole outage."""
+    now = datetime(2026, 1, 1, tzinfo=UTC)
+    job = BackgroundScheduler().add_job(
+        print, "date", run_date=now, next_run_time=now, coalesce=True, misfire_grace_time=1
+    )
+    with folkmoot.sync.open("memory://") as cluster:
+        last = cluster.map("runs", float)
+        runs = _Runs(last)
+        cluster.election("leader").run(runs.take_over)
+        monkeypatch.setattr(type(last), "set_many", lambda *_, **__: pytest.fail("it asked"))
+        assert [*runs.claim_each([job], now)] == []
+        assert runs.was_refused
 
 
 def test_a_scheduler_that_blocks_is_refused() -> None:

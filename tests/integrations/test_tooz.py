@@ -71,6 +71,7 @@ def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
     assert lock.break_()
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(lock.acquire).result(10)
+        assert not lock.acquire(blocking=False)
         assert not lock.release()
         assert lock.acquired
         assert pool.submit(lock.release).result(10)

@@ -166,7 +166,8 @@ class SimHousekeeping:
             trace.count("transfers begun")
             trace.count("transfers resumed", int(isinstance(answer, list) and any(answer)))
         elif isinstance(job, Receive):
-            self._rot(job)
+            if isinstance(answer, int):  # else the disk had no room, and nothing was written
+                self._rot(job)
             self._crash("while receiving")
         elif isinstance(job, ReadArchive):
             self._crash("while sending")

@@ -203,9 +203,9 @@ class Standing:
         elif now >= self._joined_at + SPOKEN_TO_S:
             own = self._replica.greeting.own
             self.not_a_member = NotAMember(
-                f"no member has spoken to this server for {SPOKEN_TO_S:g} s, and it has no data "
+                f"no member has spoken to this server for {SPOKEN_TO_S:g} s, and it knows none "
                 f"yet: it has been given up. Can the others reach {own.peer_address}? Start it "
-                "again then, with --join"
+                "again then, on an empty directory, with --join"
             )
 
     def first_levels(self) -> Levels:

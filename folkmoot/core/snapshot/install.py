@@ -26,6 +26,7 @@ from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy, decode_members
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot_data import SnapshotSource
+from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 
 RECORDS_PER_STEP = 64
@@ -84,6 +85,8 @@ class SnapshotInstall:
         self._receiver = receiver
         self._compacting = compacting
         self._storage = storage
+        self._refused_at_bytes = 0
+        """The least free memory of the first attempt that was given up since one succeeded."""
         self._clear()
 
     def _clear(self) -> None:
@@ -136,8 +139,12 @@ class SnapshotInstall:
         self._source = self._storage.received()
         self._steps = self._restoring(present, self._source)
         self.phase = InstallState.RESTORING
+        free_bytes = self._free_memory() or 0
         # A server that is low already may take half of what it has: a small snapshot is its cure.
-        self._least_free_bytes = min(self._reserve_bytes, self._free_memory() or 0) // 2
+        self._least_free_bytes = min(self._reserve_bytes, free_bytes) // 2
+        if refused_at := self._refused_at_bytes:
+            # Python keeps what the last attempt took. This one may use that again, and little more.
+            self._least_free_bytes = max(refused_at // 2, min(refused_at, free_bytes))
 
     def _has_memory(self, now: float) -> bool:
         """Give up where the new state does not fit beside the old: that would end each start."""
@@ -146,9 +153,13 @@ class SnapshotInstall:
         self._look_at, free_bytes = now + MEMORY_LOOK_S, self._free_memory()
         if free_bytes is None or free_bytes >= self._least_free_bytes:
             return True
+        self._give_up(free_bytes)
+        return False
+
+    def _give_up(self, free_bytes: int) -> None:
+        self._refused_at_bytes = self._refused_at_bytes or self._least_free_bytes
         self._clear()
         self._receiver.too_large(free_bytes)
-        return False
 
     def _restoring(self, present: Multiplexer, source: ReceivedSnapshot) -> Iterator[int]:
         self._state = yield from present.successor(source)
@@ -169,7 +180,7 @@ class SnapshotInstall:
                 if self.restored != before:
                     break
         except StopIteration:
-            self.phase = InstallState.STOPPING
+            self.phase, self._refused_at_bytes = InstallState.STOPPING, 0
             self._receiver.hold()
             self._compacting.is_stopped = True
             self._storage.stop_compaction(self._on_stopped)
@@ -179,6 +190,11 @@ class SnapshotInstall:
             self._clear()
             self._receiver.damaged()
             return f"the snapshot up to {index} that was received is damaged: {error}"
+        except (MemoryError, MachineFault) as error:
+            # One step may take all that is left. The present state was not touched.
+            if not any(isinstance(one, MemoryError) for one in (error, error.__cause__)):
+                raise
+            self._give_up(0)
         return None
 
     def _on_stopped(self, _: None) -> None:

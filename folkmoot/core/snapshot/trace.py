@@ -64,7 +64,8 @@ class SnapshotTooLarge(TraceEvent):
         return (
             f"the snapshot up to {self.index} does not fit into memory beside the old state: only "
             f"{self.free_bytes} bytes were left. It is tried again in {self.retry_in_s:g} s. Give "
-            "this server more memory, delete data, or start it on an empty directory with --join"
+            "this server more memory, delete data and restart it, or start it on an empty "
+            "directory with --join"
         )
 
 

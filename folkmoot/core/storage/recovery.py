@@ -224,6 +224,10 @@ def _forget_unused(files: Files, identity: Identity) -> None:
         files.unlink(manifest.NEW_NAME)
     # Blank first: after a crash in between, a directory without a hard state is still unused.
     manifest.replace_manifest(files, attrs.evolve(found, cluster_id=NO_CLUSTER, is_founded=False))
+    if moved := own_names(files, snapshot_file.SUBDIR):  # by an install that was cut short
+        for name in moved:
+            files.unlink(f"{snapshot_file.SUBDIR}/{name}")
+        files.sync_dir(snapshot_file.SUBDIR)
     for name in (hard_state.NAME, manifest.NAME):
         if name in files.list():
             files.unlink(name)

@@ -313,9 +313,23 @@ def test_a_snapshot_that_does_not_fit_into_memory_is_given_up() -> None:
     assert [one.retry_in_s for one in follower.events(SnapshotTooLarge)][:1] == [10]
     assert "more memory" in str(follower.events(SnapshotTooLarge)[0])
     assert not follower.events(SnapshotTaken)
-    follower.replica.free_memory = lambda: 100  # low, and it gets no lower
-    world.settle(60)
-    assert len(follower.events(SnapshotTaken)) == 1
+    follower.replica.free_memory = lambda: 100  # each attempt took half of what the last had left
+    world.run(30)
+    assert not follower.events(SnapshotTaken)
+    follower.replica.free_memory = lambda: 300  # low, and it gets no lower
+    world.until(lambda: follower.events(SnapshotTaken), seconds=200)
+
+
+def test_so_is_one_of_which_a_single_step_does_not_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Reproduces a member that died at each start over 64 lists of a megabyte."""
+    world = Members(disks=grown())
+    world.start()
+    follower = world[3]
+    with monkeypatch.context() as patch:
+        too_much = map(bytes, [1 << 60])
+        patch.setattr(follower.replica.snapshots.install, "_restoring", lambda *_: too_much)
+        world.until(lambda: follower.events(SnapshotTooLarge))
+    world.until(lambda: follower.events(SnapshotTaken), seconds=60)
 
 
 @pytest.mark.parametrize("free_bytes", [2000, 100_000, 1 << 30])

@@ -62,13 +62,19 @@ def test_a_power_cut_while_a_directory_is_made_leaves_one_that_opens(is_again: b
             assert open_log(files, identity=NEWCOMER).identity == NEWCOMER
 
 
-def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id() -> None:
+@pytest.mark.parametrize("was_installing", [False, True])
+def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id(was_installing: bool) -> None:
     """Whenever the power is cut. Its term would have had the directory refused."""
     again = attrs.evolve(MEMBER, node_id=NodeId(MEMBER.node_id + 1))
     for step in itertools.count(1):
         for seed in range(12):
             files = joined()
             HardStateFile.load(files).replace(HardState(3))
+            if was_installing:
+                files.create("prefix/0000000001.state")
+                files.write("prefix/0000000001.state", 0, b"a record")
+                files.sync("prefix/0000000001.state")
+                files.sync_dir("prefix")
             files.cut_power_at = files.operations + step
             try:
                 assert open_log(files, identity=again).hard_state == HardState()

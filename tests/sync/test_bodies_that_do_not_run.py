@@ -1,0 +1,42 @@
+"""A function that returns before its body has run is refused: the grant would be gone by then."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import wraps
+from typing import Any
+
+import pytest
+
+import folkmoot.sync
+from folkmoot import UsageError
+
+
+def generator(*_: object) -> Iterator[None]:
+    yield
+
+
+async def coroutine() -> None:
+    pass
+
+
+@wraps(coroutine)
+def decorated() -> Any:
+    return coroutine()
+
+
+@pytest.mark.parametrize("function", [contextmanager(generator), decorated])
+def test_exclusive_sees_through_decorators(function: Any) -> None:
+    with folkmoot.sync.open("memory://") as cluster, pytest.raises(UsageError):
+        cluster.exclusive("lock")(function)()
+
+
+def test_a_generator_does_not_use_up_a_job() -> None:
+    with folkmoot.sync.open("memory://") as cluster:
+        jobs = cluster.queue("jobs", int)
+        jobs.put(1)
+        with pytest.raises(UsageError, match="generator"):
+            jobs.run(generator)
+        left = jobs.describe()
+        assert left.ready + left.delayed == 1
