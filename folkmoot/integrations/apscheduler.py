@@ -114,6 +114,7 @@ def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:
     process_jobs, lookup = scheduler._process_jobs, scheduler._lookup_executor  # noqa: SLF001
 
     def due_jobs(store: Any, now: datetime) -> Iterator[Any]:
+        runs.look_at(store)
         return runs.claim_each(type(store).get_due_jobs(store, now), now)
 
     def process_claimed_jobs() -> float | None:
@@ -137,6 +138,10 @@ class _Runs:
         """With what the leaders before it wrote. Not this one: two jobs may have one key."""
         self.modified: set[str] = set()
         """The ids of the jobs that the application has changed under this leadership."""
+        self._planned: dict[str, datetime | None] = {}
+        """When the jobs that former leaders have run are due next, unless somebody changes that."""
+        self._looked_at: list[Any] = []
+        """The stores whose jobs are in `_planned`."""
         self.claimed: list[datetime] = []
         """The times of the job that `claim_each` has yielded last."""
         self.was_refused = False
@@ -144,6 +149,17 @@ class _Runs:
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
         self._reign, self.modified = (term, dict(self._last.items())), set()
+        self._planned, self._looked_at = {}, []
+
+    def look_at(self, store: Any) -> None:
+        """Note what a store plans, once in a leadership: no event tells of a change that another
+        process makes there.
+        """
+        if self._reign is not None and store not in self._looked_at:
+            for job in store.get_all_jobs():
+                if _key(job) in self._reign[1]:
+                    self._planned[job.id] = job.next_run_time
+            self._looked_at.append(store)
 
     def claim_each(self, jobs: list[Any], now: datetime) -> Iterator[Any]:
         """Yield the jobs, each claimed before, up to the first that cannot be."""
@@ -160,6 +176,8 @@ class _Runs:
             for job, times in claimed:
                 self.claimed = [one + late for one in times]
                 yield job
+                if job.id in self._planned:  # the scheduler has moved it on
+                    self._planned[job.id] = job.next_run_time
 
     def _claim(self, jobs: list[Any], now: datetime) -> list[tuple[Any, list[datetime]]]:
         """Return each job with the times for which nobody has run it; note that this process does.
@@ -182,7 +200,8 @@ class _Runs:
     def _times(self, job: Any, now: datetime, before: dict[str, float]) -> list[datetime]:
         """Return the times for which a job is due, and no leader before has run it."""
         times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
-        if job.id not in self.modified:  # else its time may be meant as it is: "run now"
+        is_as_planned = self._planned.get(job.id, job.next_run_time) == job.next_run_time
+        if is_as_planned and job.id not in self.modified:  # else it is meant as it is: "run now"
             done += _spread_s(job)
         return [one for one in (times[-1:] if job.coalesce else times) if one.timestamp() > done]
 

@@ -78,6 +78,8 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._wait_s = min(float(timeout[-1]), CONNECT_S)
         self._leading: dict[bytes, folkmoot.sync.Term[str]] = {}
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
+        self._leaving = threading.Lock()
+        """Keeps a heartbeat from entering a group again that is being left."""
 
     def _start(self) -> None:
         self._cluster = folkmoot.sync.open(self._url, name=f"tooz {self._me}")
@@ -124,8 +126,8 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         def join() -> None:
             if not self._enter(self._members(group_id).create, capabilities):
                 raise coordination.MemberAlreadyExist(group_id, self._me)
-            self._joined_groups.add(group_id)
             self._capabilities[group_id] = capabilities
+            self._joined_groups.add(group_id)
 
         return _result(join)
 
@@ -133,9 +135,10 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Leave a group. The result raises GroupNotCreated and MemberNotJoined."""
 
         def leave() -> None:
+            with self._leaving:
+                self._joined_groups.discard(group_id)
             if self._members(group_id).delete(self._me, timeout=self._wait_s) is None:
                 raise coordination.MemberNotJoined(group_id, self._me)
-            self._joined_groups.discard(group_id)
 
         return _result(leave)
 
@@ -181,7 +184,9 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
             members = self._members_of(group_id)
             try:
                 if members.touch(self._me, self._membership_s, timeout=self._wait_s) is None:
-                    self._enter(members.create, self._capabilities[group_id])
+                    with self._leaving:
+                        if group_id in self._joined_groups:
+                            self._enter(members.create, self._capabilities[group_id])
             except (
                 FolkmootError
             ) as error:  # tooz would repeat it for ever, and `stop` wait for that
@@ -252,7 +257,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
 
 @attrs.frozen(eq=False)
 class _Acquired:
-    """One `acquire` that was not released yet. Shared ones may have the same grant."""
+    """One `acquire` that was not released yet. The shared ones of a thread have one grant."""
 
     grant: folkmoot.sync.Grant
     is_shared: bool
@@ -291,8 +296,9 @@ class Lock(ToozLock):
             lost = [one for one in self._acquired if one.thread == me and not one.grant.held]
             for one in lost[:-1]:
                 self._acquired.remove(one)
+            # Another thread waits its turn: else readers that overlap would starve a writer.
             for one in self._acquired:
-                if shared and one.is_shared and one.grant.held:
+                if shared and one.is_shared and one.thread == me and one.grant.held:
                     self._acquired.append(_Acquired(one.grant, shared))
                     return True
         if blocking is False:

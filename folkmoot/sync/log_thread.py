@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from queue import SimpleQueue
+from typing import Any
 
 LOGGERS = (
     "folkmoot",
@@ -22,6 +24,22 @@ LOGGERS = (
 """All that the event loop uses. A filter does not apply to a logger's children."""
 WAITING_MAX = 10_000
 """So many records wait for handlers that are stuck; more are dropped."""
+
+_LOGGING_LOCK: Any = vars(logging)["_lock"]
+holds_logging_lock: Callable[[], bool] = _LOGGING_LOCK._is_owned  # noqa: SLF001 - no public way
+"""Whether this thread has the one lock of `logging`, as while `dictConfig` makes a handler."""
+
+
+@contextmanager
+def logging_lock_released() -> Iterator[None]:
+    """Let go of that lock meanwhile, as a `Condition` does in `wait`: the event loop needs it to
+    find out whether a level is enabled.
+    """
+    held = _LOGGING_LOCK._release_save()  # noqa: SLF001
+    try:
+        yield
+    finally:
+        _LOGGING_LOCK._acquire_restore(held)  # noqa: SLF001
 
 
 class LogThread(logging.Filter):

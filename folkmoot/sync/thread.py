@@ -43,7 +43,7 @@ import anyio.to_thread
 
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
-from folkmoot.sync.log_thread import LogThread
+from folkmoot.sync.log_thread import LogThread, holds_logging_lock, logging_lock_released
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 R = TypeVar("R")
@@ -514,6 +514,9 @@ def run(
     (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
     place of any error, in a thread that the program's end has left behind without sessions.
     """
+    if holds_logging_lock():
+        with logging_lock_released():
+            return run(function, undo, is_interruptible=is_interruptible)
     process = this_process()
     caller, thread = process.local.caller, process.thread or process.start()
     if thread.is_here:

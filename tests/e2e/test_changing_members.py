@@ -175,11 +175,15 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> 
     assert second.status()["node_id"] == 3
 
 
-@pytest.mark.parametrize("is_given_up", [False, True])
+@pytest.mark.parametrize(
+    ("meanwhile", "node_id"), [("nothing", 2), ("given up", 3), ("moved", 3), ("address gone", 2)]
+)
 async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
-    machines: Machines, is_given_up: bool
+    machines: Machines, monkeypatch: pytest.MonkeyPatch, meanwhile: str, node_id: int
 ) -> None:
-    """Reproduces one that was given up meanwhile, and could never join from its directory."""
+    """Reproduces newcomers that could never join from their directories."""
+    if meanwhile == "address gone":
+        monkeypatch.setattr("folkmoot.core.server.server.ASK_AGAIN_S", 0.1)
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
     first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
@@ -187,11 +191,13 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
     await machines.stop(2, 1)
     HardStateFile.load(machines.disks[2]).replace(HardState(1))
     first = await machines.start(1)
-    if is_given_up:
+    if meanwhile == "given up":
         await until(lambda: remove([first], 2))
         await until(lambda: has_settled(first, [1]))
-    second = await machines.start(2, "m1:2")
-    await until(lambda: has_settled(first, [1, 3 if is_given_up else 2]))
+    join = "m9:2" if meanwhile == "address gone" else "m1:2"
+    with anyio.fail_after(20):
+        second = await machines.start(5 if meanwhile == "moved" else 2, join, disk=2)
+    await until(lambda: has_settled(first, [1, node_id]))
     assert second.failed is None
 
 

@@ -581,3 +581,16 @@ def test_a_fork_exits_from_within_its_parents_with(url: str, entered: str) -> No
             print(os.wait()[1])
     """
     assert output_of(text, url) == "0\n"
+
+
+def test_a_handler_may_use_the_cluster_while_logging_is_configured() -> None:
+    """Reproduces a hang: `dictConfig` holds a lock that the event loop needs."""
+    program = """if True:
+        import logging.config, folkmoot.sync
+        cluster = folkmoot.sync.open("memory://")
+        def handler():
+            print(cluster.counter("starts").add(1))
+            return logging.NullHandler()
+        logging.config.dictConfig({"version": 1, "handlers": {"mine": {"()": handler}}})
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30) == "1\n"

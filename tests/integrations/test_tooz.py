@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 import tooz
@@ -61,6 +62,43 @@ def test_threads_that_wait_to_share_one_object_give_all_back(
                 pass
         assert [one.result(10) for one in readers] == [True, True]
     assert not behind.describe().holders
+
+
+def test_another_thread_reads_only_after_a_writer_that_waits(
+    behind: folkmoot.sync.ReadWriteLock,
+) -> None:
+    lock = Lock(b"x", behind)
+    assert lock.acquire(shared=True)
+    with ThreadPoolExecutor(2) as pool:
+        writer = pool.submit(lambda: behind.acquire_write(timeout=10).release())
+        while not behind.describe().waiting:
+            pass
+        assert not pool.submit(lock.acquire, blocking=False, shared=True).result(10)
+        assert lock.acquire(blocking=False, shared=True), "this one would wait for itself"
+        assert [lock.release(), lock.release()] == [True, True]
+        writer.result(10)
+
+
+def test_a_heartbeat_does_not_undo_leaving(
+    folkmoot_servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver, touch = (
+        coordination.get_coordinator(folkmoot_servers.url, b"me"),
+        folkmoot.sync.Map.touch,
+    )
+
+    def touch_too_late(*args: Any, **options: Any) -> Any:
+        driver.leave_group(b"left").get()
+        return touch(*args, **options)
+
+    driver.start()
+    try:
+        driver.join_group_create(b"left")
+        monkeypatch.setattr(folkmoot.sync.Map, "touch", touch_too_late)
+        driver.heartbeat()
+        assert not driver.get_members(b"left").get()
+    finally:
+        driver.stop()
 
 
 def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(

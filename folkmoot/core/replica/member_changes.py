@@ -299,11 +299,14 @@ class MemberChanges:
                 "issue one under a new name, `folkmoot certs issue node NAME`"
             )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
-        if known:
+        same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
+        # It knows no member to tell its new address to, so it joins anew.
+        moved = [i for i in known if i not in same and present.members[i].is_new]
+        if known and not moved:
             return self._welcome(known[0]) if replica.raft.commit_index >= present.index else None
         if not self._is_settled():
             return None
-        same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
+        same += moved
         if same and present.has_left(NodeId(info.replaces)):
             info = attrs.evolve(info, replaces=0)  # who had that place has lost its disk, too
         if info.replaces:
@@ -319,7 +322,8 @@ class MemberChanges:
         # At its address there was one that lost its disk, or that never got its answer.
         there = self._answering(same)
         if there:
-            raise Unavailable(f"member {there[0]} answers at {info.peer_address}")
+            address = present.members[there[0]].peer_address
+            raise Unavailable(f"member {there[0]} answers at {address}")
         voters = [i for i in same if i in present.voters]
         if voters and not info.will_vote and info.replaces != voters[0]:
             raise BadCommand(

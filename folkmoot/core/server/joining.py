@@ -41,6 +41,8 @@ log = logging.getLogger("folkmoot.server")
 
 ANSWER_S = 2.0
 """For so long one server is waited for."""
+ASK_AGAIN_S = 10.0
+"""A newcomer that is restarted asks so long whether it is still one; then it assumes that it is."""
 ANSWER_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
 """Between two questions, while the leader has not committed the entry that names the newcomer."""

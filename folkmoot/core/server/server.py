@@ -47,7 +47,7 @@ from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
-from folkmoot.core.server.joining import check_alone, check_free, join
+from folkmoot.core.server.joining import ASK_AGAIN_S, check_alone, check_free, join
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
@@ -197,7 +197,10 @@ class Server:
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)
-            return await join(self.transport, config, directory_id, levels, calls)
+            # Who has heard a leader is called by it, also if those of --join are gone by now.
+            is_new = directory_id == identity.directory_id
+            with anyio.move_on_after(None if is_new else ASK_AGAIN_S):
+                return await join(self.transport, config, directory_id, levels, calls)
         if found is None or found.is_blank:
             if config.join.replaces or not config.join.votes:
                 raise ConfigError(

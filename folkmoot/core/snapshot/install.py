@@ -31,6 +31,8 @@ from folkmoot.core.state.multiplexer import Multiplexer
 
 RECORDS_PER_STEP = 64
 """A step restores so many records, or one block of entries."""
+RECORD_BYTES_PER_STEP = 256 << 10
+"""It ends sooner once its records have so many bytes; the next one looks at the memory first."""
 MEMORY_LOOK_S = 0.01
 """So often it is looked how much memory is left meanwhile."""
 
@@ -41,6 +43,8 @@ class ReceivedSnapshot(SnapshotSource, Protocol):
     configuration: bytes
     live_count: int | None
     """Both are known once the records are read; this is how many entries live."""
+    record_bytes: int
+    """Of the records that were read so far."""
 
 
 class InstallPort(Protocol):
@@ -173,10 +177,15 @@ class SnapshotInstall:
         return decode_members(source.configuration)
 
     def _restore(self) -> str | None:
-        before = self.restored
+        source = self._source
+        assert source is not None, "restoring nothing"
+        before, until_bytes = self.restored, source.record_bytes + RECORD_BYTES_PER_STEP
         try:
             for _ in range(RECORDS_PER_STEP):
                 self.restored = next(self._steps)
+                if source.record_bytes >= until_bytes:
+                    self._look_at = 0.0
+                    break
                 if self.restored != before:
                     break
         except StopIteration:

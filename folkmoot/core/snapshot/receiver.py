@@ -52,6 +52,10 @@ PAUSE_S = 10.0
 """After a full disk, no offer is taken up for so long. An archive is refused for so long at first.
 """
 REFUSAL_MAX_S = 3600.0
+TOO_LARGE_MAX_S = 300.0
+"""The longest pause for lack of memory, which may come back at any time."""
+SMALLER = 0.9
+"""An archive of less than this share of one that was too large is tried at once."""
 DAMAGES_MAX = 1
 """So often what is damaged of one archive is asked for again."""
 
@@ -64,9 +68,14 @@ class _Refusal:
     """An archive that was damaged again, or did not fit into memory."""
 
     archive_id: bytes
+    too_large_bytes: float
+    """Others of this size are refused, too: each compaction makes another of the same state."""
     length_s: float
     until: float = math.inf
     """Counted from its next offer: a job's answer does not tell the time."""
+
+    def is_of(self, found_id: bytes, size_bytes: int) -> bool:
+        return found_id == self.archive_id or size_bytes >= self.too_large_bytes
 
 
 class SnapshotReceiver:
@@ -132,9 +141,9 @@ class SnapshotReceiver:
         found = archive_id(offer.table)
         if found == self._id:
             self._offered_again(sender, offer.term, now)
-        elif now >= self._paused_until and not self._refuses(found, now):
+        elif now >= self._paused_until:
             table = ArchiveTable.decode(offer.table)
-            if self._is_better(sender, offer, table):
+            if not self._refuses(found, table, now) and self._is_better(sender, offer, table):
                 self._begin(sender, offer, table)
 
     def arrived(self, sender: NodeId, chunk: Chunk, now: float) -> None:
@@ -193,7 +202,7 @@ class SnapshotReceiver:
     def installed(self) -> None:
         """Forget the transfer: the storage has made what was received its own."""
         self._clear()
-        self._log_end = None
+        self._log_end = self._refusal = None
 
     def give_up(self) -> None:
         """Forget the transfer, and what has come of it: it is of no use."""
@@ -227,19 +236,21 @@ class SnapshotReceiver:
     def too_large(self, free_bytes: int) -> None:
         """What was received does not fit into memory beside the present state."""
         assert self.table is not None, "nothing was received"
-        self._tell(SnapshotTooLarge(self.table.point.index, free_bytes, self._refuse()))
+        index = self.table.point.index
+        length_s = self._refuse(TOO_LARGE_MAX_S, SMALLER * self.size_bytes)
+        self._tell(SnapshotTooLarge(index, free_bytes, length_s))
 
-    def _refuse(self) -> float:
+    def _refuse(self, max_s: float = REFUSAL_MAX_S, too_large_bytes: float = math.inf) -> float:
         """Give the archive up, and take no offer of it for a while; return for how long."""
         last = self._refusal
-        length_s = 2 * last.length_s if last and last.archive_id == self._id else PAUSE_S
-        self._refusal = _Refusal(self._id, min(length_s, REFUSAL_MAX_S))
+        length_s = 2 * last.length_s if last and last.is_of(self._id, self.size_bytes) else PAUSE_S
+        self._refusal = _Refusal(self._id, too_large_bytes, min(length_s, max_s))
         self.give_up()
         return self._refusal.length_s
 
-    def _refuses(self, offered_id: bytes, now: float) -> bool:
+    def _refuses(self, offered_id: bytes, table: ArchiveTable, now: float) -> bool:
         refusal = self._refusal
-        if refusal is None or refusal.archive_id != offered_id:
+        if refusal is None or not refusal.is_of(offered_id, table.size_bytes):
             return False
         refusal.until = min(refusal.until, now + refusal.length_s)
         return now < refusal.until

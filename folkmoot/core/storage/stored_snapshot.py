@@ -239,6 +239,8 @@ class StoredSnapshot:
         """Consensus's own record, once `records` is exhausted."""
         self.live_count: int | None = None
         """How many entries live, once `records` is exhausted."""
+        self.record_bytes = 0
+        """Of what `records` has yielded so far."""
         self.is_read = False
         """Whether all of it was read, so that all of it is what it should be."""
 
@@ -251,6 +253,7 @@ class StoredSnapshot:
                 if kind == RecordKind.CONFIGURATION:
                     self.configuration = data
                 elif kind != LIVENESS:
+                    self.record_bytes += len(data)
                     yield kind, key, data
                 elif key in missing:
                     missing.remove(key)

@@ -320,7 +320,49 @@ def test_a_snapshot_that_does_not_fit_into_memory_is_given_up() -> None:
     world.until(lambda: follower.events(SnapshotTaken), seconds=200)
 
 
-def test_so_is_one_of_which_a_single_step_does_not_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("is_smaller", [False, True])
+def test_the_pause_after_that_ends_only_for_a_smaller_one(is_smaller: bool) -> None:
+    """Reproduces a member that was sent the whole state again after each compaction."""
+    world = Members(disks=grown())
+    world.storage[3] = attrs.evolve(STORAGE, memory_reserve_bytes=1000)
+    world.start()
+    leader, follower = world.elect(), world[3]
+    install = follower.replica.snapshots.install
+    follower.replica.free_memory = lambda: 499 if install._least_free_bytes else 5000
+    world.until(lambda: len(follower.events(SnapshotTooLarge)) == 3, seconds=60)
+    follower.replica.free_memory = lambda: 5000
+    world.open()
+    for number in range(60 if is_smaller else 1):
+        world.take(f"key {number}")
+    world.run(1)
+    leader.replica.compacting.want(leader.replica.multiplexer.index)
+    leader.replica.upkeep.look()
+    world.run(25)
+    assert bool(follower.events(SnapshotTaken)) == is_smaller
+    world.until(lambda: follower.events(SnapshotTaken), seconds=30)
+
+
+def test_the_memory_is_looked_at_after_each_large_record(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A control group kills the process, where an address space would raise MemoryError."""
+    monkeypatch.setattr("folkmoot.core.snapshot.install.RECORD_BYTES_PER_STEP", 1)
+    world = Members(disks=grown())
+    world.storage[3] = attrs.evolve(STORAGE, memory_reserve_bytes=1000)
+    world.start()
+    install, seen = world[3].replica.snapshots.install, []
+
+    def free_memory() -> int:
+        if install._source is not None and install.live_count is None:
+            seen.append(install._source.record_bytes)
+        return 5000
+
+    world[3].replica.free_memory = free_memory
+    world.until(lambda: world[3].events(SnapshotTaken))
+    assert len(set(seen)) >= 3, "at the start, after the core, and after a resource"
+
+
+def test_a_snapshot_is_given_up_where_one_step_does_not_fit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a member that died at each start over 64 lists of a megabyte."""
     world = Members(disks=grown())
     world.start()
