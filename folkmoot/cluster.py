@@ -12,7 +12,6 @@ its first operation. An exception of the body passes through unchanged, never in
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -36,6 +35,7 @@ from typing import (
 import attrs
 
 from folkmoot.background_task import BackgroundTask
+from folkmoot.core import loggers
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
 from folkmoot.core.client.stats import ClientStats, stats_of
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
@@ -85,7 +85,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 V = TypeVar("V")
 
-logger = logging.getLogger("folkmoot")
+logger = loggers.general
 
 
 @attrs.frozen

@@ -9,7 +9,6 @@ Without `members` it is a cluster of one, reached in memory by clients of the sa
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from collections.abc import Callable, Iterable
@@ -20,6 +19,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
+from folkmoot.core import loggers
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.server.progress_report import Progress
@@ -34,7 +34,7 @@ from folkmoot.transport.link import Transport
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from folkmoot.transport.tcp import TcpTransport, is_loopback
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 
 class Node:

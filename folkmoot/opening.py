@@ -6,7 +6,6 @@ servers there. All give the same `Cluster`.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterable
 from functools import cache
@@ -15,13 +14,14 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.cluster import Cluster
+from folkmoot.core import loggers
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained
 from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, place_of
 
-logger = logging.getLogger("folkmoot")
+logger = loggers.general
 
 
 def open(

@@ -47,6 +47,7 @@ PURE_ROOMS = tuple(
 WORDS = (
     "folkmoot.core.config",
     "folkmoot.core.errors",
+    "folkmoot.core.loggers",
     "folkmoot.core.types",
     "folkmoot.core.usage_hints",
 )

@@ -8,7 +8,6 @@ time and their bytes are all bounded: a flood makes this port useless, and leave
 from __future__ import annotations
 
 import ipaddress
-import logging
 import re
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import suppress
@@ -21,6 +20,7 @@ import attrs
 import h11
 from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, TaskStatus
 
+from folkmoot.core import loggers
 from folkmoot.core.errors import ConfigError
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
@@ -28,7 +28,7 @@ from folkmoot.transport.descriptors import is_one_of_the_last
 from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.tls import Tls
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]

@@ -299,7 +299,8 @@ async def _until(
                     news = [text for _, about, text in state["news"] if about == seen]
                     said = "has left" if is_left else "was changed by somebody else meanwhile"
                     raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
-            text = f"member {seen} leaves" if seen or entry else "waiting for the new server"
+            leaves = f"member {seen} leaves" if seen else "waiting for the members to agree"
+            text = leaves if seen or entry else "waiting for the new server"
             if found:
                 is_starting = found["joining"] and found["term"] is None
                 text = f"member {seen}: {'does not answer yet' if is_starting else found['state']}"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import os
 import secrets
 import socket
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from folkmoot.core import loggers
 from folkmoot.core.client.resource import ReadCall
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.session.events import Event
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from folkmoot.core.session.resources import Target
     from folkmoot.core.session.session import SessionClient
 
-logger = logging.getLogger("folkmoot.client")
+logger = loggers.client
 
 FORMAT = 1
 FILE_BYTES_MAX = 1 << 30

@@ -28,7 +28,9 @@ from typing import Any
 from apscheduler.events import EVENT_JOB_MODIFIED
 from apscheduler.jobstores.memory import MemoryJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.schedulers.base import STATE_PAUSED
 from apscheduler.schedulers.blocking import BlockingScheduler
+from apscheduler.util import convert_to_datetime
 
 import folkmoot.sync
 from folkmoot.core.errors import (
@@ -46,6 +48,8 @@ LOOK_S = 0.5
 """So often a scheduler is looked at: once it is shut down, another process leads."""
 RETRY_S = 1.0
 """Pause before the cluster is asked again for what it could not do."""
+ASK_S = 5.0
+"""So long the cluster is waited for about a "run now"."""
 CLAIMED_MAX = 1000
 """So many jobs that are due together are claimed by one write."""
 SLOW_S = 0.25
@@ -70,6 +74,7 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
         )
     runs = _Runs(cluster.map(f"{name}/runs", float))
     _come_before_jobs(scheduler, runs)
+    _come_before_changes(scheduler, runs)
     scheduler.add_listener(lambda event: runs.modified.add(event.job_id), EVENT_JOB_MODIFIED)
     scheduler.start(paused=True)
 
@@ -114,7 +119,6 @@ def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:
     process_jobs, lookup = scheduler._process_jobs, scheduler._lookup_executor  # noqa: SLF001
 
     def due_jobs(store: Any, now: datetime) -> Iterator[Any]:
-        runs.look_at(store)
         return runs.claim_each(type(store).get_due_jobs(store, now), now)
 
     def process_claimed_jobs() -> float | None:
@@ -129,6 +133,21 @@ def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:
     scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
 
 
+def _come_before_changes(scheduler: Any, runs: _Runs) -> None:
+    """Have a "run now" announced before it is in a shared store: the leader gets no event of it."""
+    modify_job = scheduler.modify_job
+
+    def announce_and_modify(job_id: str, jobstore: str | None = None, **changes: Any) -> Any:
+        when = changes.get("next_run_time")
+        if when is not None and scheduler.state == STATE_PAUSED and _has_shared_store(scheduler):
+            job = scheduler.get_job(job_id, jobstore)
+            if job is not None:
+                runs.announce(job, convert_to_datetime(when, scheduler.timezone, "next_run_time"))
+        return modify_job(job_id, jobstore, **changes)
+
+    scheduler.modify_job = announce_and_modify
+
+
 class _Runs:
     """When each job was due last, of the times for which it was begun."""
 
@@ -138,10 +157,6 @@ class _Runs:
         """With what the leaders before it wrote. Not this one: two jobs may have one key."""
         self.modified: set[str] = set()
         """The ids of the jobs that the application has changed under this leadership."""
-        self._planned: dict[str, datetime | None] = {}
-        """When the jobs that former leaders have run are due next, unless somebody changes that."""
-        self._looked_at: list[Any] = []
-        """The stores whose jobs are in `_planned`."""
         self.claimed: list[datetime] = []
         """The times of the job that `claim_each` has yielded last."""
         self.was_refused = False
@@ -149,17 +164,13 @@ class _Runs:
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
         self._reign, self.modified = (term, dict(self._last.items())), set()
-        self._planned, self._looked_at = {}, []
 
-    def look_at(self, store: Any) -> None:
-        """Note what a store plans, once in a leadership: no event tells of a change that another
-        process makes there.
-        """
-        if self._reign is not None and store not in self._looked_at:
-            for job in store.get_all_jobs():
-                if _key(job) in self._reign[1]:
-                    self._planned[job.id] = job.next_run_time
-            self._looked_at.append(store)
+    def announce(self, job: Any, when: datetime) -> None:
+        """Say that this time is meant, if it is so soon that it could pass for the last run's."""
+        spread_s, now = _spread_s(job), datetime.now(when.tzinfo)  # noqa: TID251 - as APScheduler
+        if spread_s and (when - now).total_seconds() < spread_s:
+            ttl = min((job.misfire_grace_time or KEPT_S) + spread_s, KEPT_S) + CLOCKS_S
+            self._last.set(f"{_key(job)} meant", when.timestamp(), ttl=ttl, timeout=ASK_S)
 
     def claim_each(self, jobs: list[Any], now: datetime) -> Iterator[Any]:
         """Yield the jobs, each claimed before, up to the first that cannot be."""
@@ -176,8 +187,6 @@ class _Runs:
             for job, times in claimed:
                 self.claimed = [one + late for one in times]
                 yield job
-                if job.id in self._planned:  # the scheduler has moved it on
-                    self._planned[job.id] = job.next_run_time
 
     def _claim(self, jobs: list[Any], now: datetime) -> list[tuple[Any, list[datetime]]]:
         """Return each job with the times for which nobody has run it; note that this process does.
@@ -200,10 +209,17 @@ class _Runs:
     def _times(self, job: Any, now: datetime, before: dict[str, float]) -> list[datetime]:
         """Return the times for which a job is due, and no leader before has run it."""
         times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
-        is_as_planned = self._planned.get(job.id, job.next_run_time) == job.next_run_time
-        if is_as_planned and job.id not in self.modified:  # else it is meant as it is: "run now"
+        is_close = any(done < one.timestamp() <= done + _spread_s(job) for one in times)
+        if is_close and not self._is_meant(job):
             done += _spread_s(job)
         return [one for one in (times[-1:] if job.coalesce else times) if one.timestamp() > done]
+
+    def _is_meant(self, job: Any) -> bool:
+        """Whether the application has set the time at which a job is due: "run now"."""
+        if job.id in self.modified:
+            return True
+        meant = self._last.get(f"{_key(job)} meant", timeout=ASK_S)
+        return bool(meant == job.next_run_time.timestamp())
 
 
 class _Executor:

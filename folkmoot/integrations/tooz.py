@@ -36,6 +36,8 @@ logger = logging.getLogger("folkmoot.tooz")
 MEMBERSHIP_S = 30.0
 """A member that has not been heard of for so long is none any more."""
 RETRY_S = 1.0
+LOST_MAX = 100
+"""So many grants that a thread has lost, and not released, are remembered."""
 CONNECT_S = 10.0
 """`start` raises where no server has answered by then; so do other calls, or after the URL's
 `timeout`, if that is less.
@@ -292,9 +294,9 @@ class Lock(ToozLock):
         me = threading.get_ident()
         with self._changing:
             # What this thread has lost, it need not release any more. If it does, that must not
-            # hit another thread's grant, so the last one is kept.
+            # hit another thread's grant, so only the oldest are forgotten.
             lost = [one for one in self._acquired if one.thread == me and not one.grant.held]
-            for one in lost[:-1]:
+            for one in lost[:-LOST_MAX]:
                 self._acquired.remove(one)
             # Another thread waits its turn: else readers that overlap would starve a writer.
             for one in self._acquired:

@@ -53,7 +53,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.usage_hints import instead, left_elsewhere
 from folkmoot.core.wakeup import Waiter
-from folkmoot.transport.backend import running_task
+from folkmoot.transport.backend import is_stray_cancellation, running_task
 
 if TYPE_CHECKING:
     from folkmoot.primitives._acquire import Claims
@@ -574,7 +574,15 @@ async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
     answer = function(grant)
     if not isawaitable(answer):
         raise WrongFunction(f"{function!r} returned {answer!r}: run() needs `async def`")
-    return await answer
+    try:
+        return await answer
+    except BaseException as error:
+        if is_stray_cancellation(error):  # else one job would end each worker, without a word
+            raise RuntimeError(
+                f"{function!r} raised CancelledError, and its task was not cancelled: catch it "
+                "where a task or a future that was cancelled is awaited"
+            ) from error
+        raise
 
 
 def check_function(function: object) -> None:

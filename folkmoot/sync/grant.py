@@ -10,10 +10,9 @@ A thread cannot be cancelled, so the code that a grant guards goes on when it is
 from __future__ import annotations
 
 import asyncio
-import logging
 import threading
 import warnings
-from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial, wraps
 from inspect import (
@@ -22,12 +21,12 @@ from inspect import (
     iscoroutine,
     iscoroutinefunction,
     isgeneratorfunction,
-    unwrap,
 )
-from types import TracebackType
+from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
 
+from folkmoot.core import loggers
 from folkmoot.core.errors import FolkmootError, LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
@@ -51,7 +50,7 @@ from folkmoot.sync.thread import (
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster as AsyncCluster
 
-logger = logging.getLogger("folkmoot")
+logger = loggers.general
 
 V = TypeVar("V")
 E = TypeVar("E", bound=_held.Entered)
@@ -594,20 +593,20 @@ def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
 
 def _has_run(function: Callable[..., Any], answer: R) -> R:
     """Return a function's answer. Raises where its body is yet to run, without the grant."""
-    if isawaitable(answer):
+    if isawaitable(answer) and not asyncio.isfuture(answer):
         if iscoroutine(answer):
             answer.close()
         raise WrongFunction(
             f"{function!r} is `async def`, which threads do not run: write `def`, or use "
             "`folkmoot` in place of `folkmoot.sync`"
         )
-    if isinstance(answer, Generator | AsyncGenerator | AbstractContextManager):
-        inner = unwrap(function)
-        if isgeneratorfunction(inner) or isasyncgenfunction(inner):
-            raise WrongFunction(
-                f"{function!r} is a generator, whose body would not run now: write it without "
-                "`yield`"
-            )
+    # A decorator need not say what it wraps, so the answer tells. `contextmanager` hides it.
+    inner = getattr(answer, "gen", answer) if isinstance(answer, AbstractContextManager) else answer
+    if isinstance(inner, GeneratorType | AsyncGeneratorType) and inner.__name__ != "<genexpr>":
+        raise WrongFunction(
+            f"{function!r} gives a generator, whose body would not run now: write it without "
+            "`yield`, or return a list"
+        )
     return answer
 
 

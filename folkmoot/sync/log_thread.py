@@ -9,37 +9,22 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from functools import partial
 from queue import SimpleQueue
-from typing import Any
 
-LOGGERS = (
-    "folkmoot",
-    "folkmoot.client",
-    "folkmoot.progress",
-    "folkmoot.server",
-    "folkmoot.transport",
-)
-"""All that the event loop uses. A filter does not apply to a logger's children."""
+from folkmoot.core import loggers
+
 WAITING_MAX = 10_000
 """So many records wait for handlers that are stuck; more are dropped."""
 
-_LOGGING_LOCK: Any = vars(logging)["_lock"]
-holds_logging_lock: Callable[[], bool] = _LOGGING_LOCK._is_owned  # noqa: SLF001 - no public way
-"""Whether this thread has the one lock of `logging`, as while `dictConfig` makes a handler."""
 
-
-@contextmanager
-def logging_lock_released() -> Iterator[None]:
-    """Let go of that lock meanwhile, as a `Condition` does in `wait`: the event loop needs it to
-    find out whether a level is enabled.
+def _is_enabled(logger: logging.Logger, level: int) -> bool:
+    """Answer as `Logger.isEnabledFor` does, without the lock of `logging` around its cache:
+    `dictConfig` holds that while it makes, flushes and waits for handlers, which may wait for us.
     """
-    held = _LOGGING_LOCK._release_save()  # noqa: SLF001
-    try:
-        yield
-    finally:
-        _LOGGING_LOCK._acquire_restore(held)  # noqa: SLF001
+    is_off = logger.disabled or level <= logger.manager.disable
+    return not is_off and level >= logger.getEffectiveLevel()
 
 
 class LogThread(logging.Filter):
@@ -51,8 +36,9 @@ class LogThread(logging.Filter):
         self._waiting: SimpleQueue[logging.LogRecord | threading.Event] = SimpleQueue()
         self._flushed: threading.Event | None = None
         threading.Thread(target=self._run, name="folkmoot.sync logs", daemon=True).start()
-        for name in LOGGERS:
-            logging.getLogger(name).addFilter(self)
+        for logger in loggers.ALL:  # a filter does not apply to a logger's children
+            logger.addFilter(self)
+            vars(logger)["isEnabledFor"] = partial(_is_enabled, logger)
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let those of other threads pass."""

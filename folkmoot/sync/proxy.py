@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import logging
 import os
 import weakref
 from collections.abc import Awaitable, Callable
@@ -19,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 import anyio
 
 from folkmoot.cluster import SURROUNDINGS
+from folkmoot.core import loggers
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.usage_hints import instead
@@ -32,7 +32,7 @@ A = TypeVar("A")
 R = TypeVar("R")
 T = TypeVar("T")
 
-logger = logging.getLogger("folkmoot")
+logger = loggers.general
 
 ASKING_S = 1.0
 """So long a reader with a shorter timeout waits for the answer to a question of its own."""

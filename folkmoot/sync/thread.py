@@ -43,7 +43,7 @@ import anyio.to_thread
 
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
-from folkmoot.sync.log_thread import LogThread, holds_logging_lock, logging_lock_released
+from folkmoot.sync.log_thread import LogThread
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 R = TypeVar("R")
@@ -378,7 +378,7 @@ class LoopThread:
     """The event loop, and the thread that runs it until the program ends."""
 
     def __init__(self) -> None:
-        self.loop: asyncio.AbstractEventLoop
+        self.loop = _Loop()  # here, as it logs: see `log_thread._is_enabled`
         self.is_ending = False
         """Whether the program ends: nobody waits for other threads any more."""
         self.is_closing = False
@@ -439,7 +439,7 @@ class LoopThread:
         with suppress(ImportError, AttributeError):
             import_module("sniffio").thread_local.name = "asyncio"
         try:
-            with asyncio.Runner(loop_factory=_Loop) as runner:
+            with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
                 runner.run(self._serve())
         except Exception as error:
             if self._is_ready.is_set():
@@ -448,7 +448,7 @@ class LoopThread:
             self._is_ready.set()
 
     async def _serve(self) -> None:
-        self.loop = loop = asyncio.get_running_loop()
+        loop = self.loop
         self._stopping = asyncio.Event()
         if hasattr(os, "eventfd"):  # a third less than what asyncio does: one read, no exception
             descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
@@ -514,9 +514,6 @@ def run(
     (never if not `is_interruptible`); UsageError in the event loop's own thread; SystemExit, in
     place of any error, in a thread that the program's end has left behind without sessions.
     """
-    if holds_logging_lock():
-        with logging_lock_released():
-            return run(function, undo, is_interruptible=is_interruptible)
     process = this_process()
     caller, thread = process.local.caller, process.thread or process.start()
     if thread.is_here:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextvars import ContextVar
-from typing import Literal
+from typing import Any, Literal
 
 from folkmoot.core.errors import UsageError
 
@@ -50,6 +50,14 @@ def running_task() -> object:
         return asyncio.current_task()
     except RuntimeError:
         raise _no_loop() from None
+
+
+def is_stray_cancellation(error: BaseException) -> bool:
+    """Whether this is asyncio's cancellation of something else than the task that runs."""
+    if not isinstance(error, asyncio.CancelledError):
+        return False
+    task: Any = running_task()
+    return running_backend() == "trio" or not task.cancelling()
 
 
 def caller() -> object:

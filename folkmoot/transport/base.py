@@ -21,7 +21,6 @@ the frame that says why it was refused.
 from __future__ import annotations
 
 import abc
-import logging
 from collections.abc import Callable
 from types import TracebackType
 from typing import Self
@@ -29,6 +28,7 @@ from typing import Self
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core import loggers
 from folkmoot.core.errors import RemoteProtocolError, UsageError
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.link import (
@@ -42,7 +42,7 @@ from folkmoot.transport.link import (
 )
 from folkmoot.transport.uncancelled import UncancelledTasks
 
-logger = logging.getLogger("folkmoot.transport")
+logger = loggers.transport
 
 _EXIT_GRACE_S = 1.0
 """How much longer than its links' own timeout a transport waits for them when it is left."""

@@ -16,7 +16,6 @@ Sessions are never resumed: every connection is checked in full.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import re
@@ -29,10 +28,11 @@ from typing import Any, Literal
 
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
 
-logger = logging.getLogger("folkmoot.transport")
+logger = loggers.transport
 
 Role = Literal["node", "client"]
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "tls.crt", "tls.key"

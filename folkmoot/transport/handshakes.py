@@ -12,9 +12,10 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
+from folkmoot.core import loggers
 from folkmoot.transport.address import cause_of, origin_of
 
-logger = logging.getLogger("folkmoot.transport")
+logger = loggers.transport
 
 HANDSHAKES_MAX = 512
 """Under way at a time; beyond it the oldest of the origin that has most gives way. Each takes about

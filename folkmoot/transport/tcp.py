@@ -25,7 +25,6 @@ import abc
 import asyncio
 import errno
 import ipaddress
-import logging
 import math
 import os
 import socket
@@ -38,6 +37,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
+from folkmoot.core import loggers
 from folkmoot.core.errors import ConfigError, ConnectionLost
 from folkmoot.transport.address import (
     cause_of,
@@ -65,7 +65,7 @@ from folkmoot.transport.socket_options import set_options
 from folkmoot.transport.stream_link import StreamLink
 from folkmoot.transport.tls import Tls
 
-logger = logging.getLogger("folkmoot.transport")
+logger = loggers.transport
 
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED_PAUSE_S = 0.1

@@ -179,11 +179,9 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> 
     ("meanwhile", "node_id"), [("nothing", 2), ("given up", 3), ("moved", 3), ("address gone", 2)]
 )
 async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
-    machines: Machines, monkeypatch: pytest.MonkeyPatch, meanwhile: str, node_id: int
+    machines: Machines, meanwhile: str, node_id: int
 ) -> None:
     """Reproduces newcomers that could never join from their directories."""
-    if meanwhile == "address gone":
-        monkeypatch.setattr("folkmoot.core.server.server.ASK_AGAIN_S", 0.1)
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
     first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]

@@ -589,6 +589,7 @@ def test_a_handler_may_use_the_cluster_while_logging_is_configured() -> None:
         import logging.config, folkmoot.sync
         cluster = folkmoot.sync.open("memory://")
         def handler():
+            logging.getLogger("other").setLevel("INFO")  # which empties the caches of all loggers
             print(cluster.counter("starts").add(1))
             return logging.NullHandler()
         logging.config.dictConfig({"version": 1, "handlers": {"mine": {"()": handler}}})

@@ -18,7 +18,7 @@ from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
 from folkmoot.cli.processes import local_cluster
-from folkmoot.integrations.apscheduler import _key, _Runs, only_one
+from folkmoot.integrations.apscheduler import _come_before_changes, _Runs, only_one
 from folkmoot.sync import thread
 
 pytestmark = pytest.mark.e2e
@@ -231,6 +231,7 @@ def test_any_process_has_a_job_of_their_store_run_now_under_the_next_leader_too(
     other.start(paused=True)
     other.add_job("os:getpid", "interval", id="daily", hours=24)
     with folkmoot.sync.open("memory://") as cluster, ExitStack() as ended:
+        _come_before_changes(other, _Runs(cluster.map("shared/runs", float)))  # it never leads
         ended.callback(other.shutdown)
         for number in range(2):
             leading = make()
@@ -246,25 +247,6 @@ def test_any_process_has_a_job_of_their_store_run_now_under_the_next_leader_too(
                 with leading._jobstores_lock:
                     leading.pause()
                 leading.shutdown()
-
-
-def test_a_process_that_is_behind_does_not_repeat_a_run_at_its_second_look() -> None:
-    """It has missed one run, and its next one is that which the last leader has just made."""
-    now = datetime.now(UTC)  # noqa: TID251 - APScheduler goes by it
-    hour, scheduler = timedelta(hours=1), BackgroundScheduler(timezone=UTC)
-    scheduler.start(paused=True)
-    job = scheduler.add_job(int, "interval", id="hourly", hours=1, next_run_time=now - hour)
-    with folkmoot.sync.open("memory://") as cluster, cluster.election("e").lead() as term:
-        last = cluster.map("runs", float)
-        last.set(_key(job), now.timestamp() - 60)
-        runs = _Runs(last)
-        runs.take_over(term)
-        runs.look_at(scheduler._jobstores["default"])
-        scheduler.shutdown()
-        for due in (now - hour, now):
-            for _ in runs.claim_each([job], due):
-                assert runs.claimed == []
-                job._modify(next_run_time=due + hour)
 
 
 def test_a_leader_that_has_lost_its_term_does_not_ask_the_cluster(

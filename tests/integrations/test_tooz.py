@@ -105,12 +105,13 @@ def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
     behind: folkmoot.sync.ReadWriteLock,
 ) -> None:
     lock = Lock(b"x", behind)
-    assert lock.acquire()
+    assert lock.acquire(shared=True)
+    assert lock.acquire(shared=True)
     assert lock.break_()
     with ThreadPoolExecutor(1) as pool:
         assert pool.submit(lock.acquire).result(10)
         assert not lock.acquire(blocking=False)
-        assert not lock.release()
+        assert [lock.release(), lock.release()] == [False, False]
         assert lock.acquired
         assert pool.submit(lock.release).result(10)
 

@@ -26,10 +26,15 @@ def decorated() -> Any:
     return coroutine()
 
 
-@pytest.mark.parametrize("function", [contextmanager(generator), decorated])
+@pytest.mark.parametrize("function", [contextmanager(generator), decorated, lambda: generator(1)])
 def test_exclusive_sees_through_decorators(function: Any) -> None:
     with folkmoot.sync.open("memory://") as cluster, pytest.raises(UsageError):
         cluster.exclusive("lock")(function)()
+
+
+def test_a_generator_expression_is_a_result() -> None:
+    with folkmoot.sync.open("memory://") as cluster:
+        assert [*cluster.exclusive("lock")(lambda: (2 * n for n in (1, 2)))()] == [2, 4]
 
 
 def test_a_generator_does_not_use_up_a_job() -> None:
@@ -37,6 +42,6 @@ def test_a_generator_does_not_use_up_a_job() -> None:
         jobs = cluster.queue("jobs", int)
         jobs.put(1)
         with pytest.raises(UsageError, match="generator"):
-            jobs.run(generator)
+            jobs.run(lambda job: generator(job, 1))
         left = jobs.describe()
         assert left.ready + left.delayed == 1

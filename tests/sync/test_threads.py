@@ -9,7 +9,6 @@ import gc
 import itertools
 import logging
 import pickle  # noqa: TID251 - as multiprocessing does
-import re
 import sys
 import threading
 from collections.abc import Generator, Iterator
@@ -26,7 +25,6 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync import thread
-from folkmoot.sync.log_thread import LOGGERS
 from folkmoot.sync.lost import Lost
 
 
@@ -396,8 +394,7 @@ def test_a_handler_that_is_stuck_is_waited_for_once(cluster: folkmoot.sync.Clust
 def test_no_logger_of_the_event_loop_is_forgotten() -> None:
     root = Path(folkmoot.__file__).parent
     paths = [one for one in root.rglob("*.py") if not {"cli", "integrations"} & {*one.parts}]
-    texts = [one.read_text("utf-8") for one in paths]
-    assert {name for one in texts for name in re.findall(r'getLogger\("(.*?)"', one)} == {*LOGGERS}
+    assert [one.name for one in paths if 'getLogger("' in one.read_text("utf-8")] == ["loggers.py"]
 
 
 def test_lost_can_be_set_at_any_step_of_a_wait() -> None:

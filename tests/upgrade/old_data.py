@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -116,6 +117,10 @@ async def _write_since_0_2(cluster: folkmoot.Cluster, part: str) -> None:
     async with cluster.transaction() as both:
         both.do(cluster.value(f"{part}/value").set, "set together")
         both.do(jobs.put, "put together")
+    await jobs.put("urgent", priority=5)
+    await jobs.put("in a year", delay=365 * 24 * HOUR_S)
+    for job in ("first of its key", "second of its key"):
+        await jobs.put(job, key="customer")
 
 
 async def read_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
@@ -131,6 +136,7 @@ async def read_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]
         "latch": await cluster.latch(f"{part}/latch").count(),
         "value": await cluster.value(f"{part}/value").get(),
         "queue": [[one.id, one.value] for one in await jobs.next(10)],
+        "delayed": (await jobs.describe()).delayed,
         "dead": [[one.id, one.value] for one in await jobs.dead()],
         "ids": attrs.asdict(await cluster.id_generator(f"{part}/id_generator").describe()),
     }
@@ -140,7 +146,9 @@ async def read_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]
 async def owned_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
     """Return what sessions hold and wait for in those."""
     shared = cluster.semaphore(f"{part}/semaphore"), cluster.read_write_lock(f"{part}/rw")
+    locks = [await cluster.lock(f"{part}/{name}").describe() for name in ("left", "right")]
     return {
+        "pair": [[one.holder and one.holder.label, len(one.waiters)] for one in locks],
         "tokens": [[one.token for one in (await it.describe()).holders] for it in shared],
         "group": [*await cluster.group(f"{part}/group").members()],
         "registry": len(await cluster.registry(f"{part}/registry").instances("api")),
@@ -203,6 +211,7 @@ async def _occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGro
     for watched in (users, election, cluster.lock(f"{part}/lock")):
         tasks.start_soon(stay, watched.watch())
     if IS_SINCE_0_2:
+        pair = f"{part}/left", f"{part}/right"
         await _write_since_0_2(cluster, part)
         await cluster.map(f"{part}/owned").set("key", 1, owned=True)
         await cluster.queue(f"{part}/taken").put("job")
@@ -215,6 +224,9 @@ async def _occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGro
             cluster.double_barrier(f"{part}/double_barrier", parties=2),
         ):
             tasks.start_soon(stay, held)
+        tasks.start_soon(stay, cluster.locks(*pair, ttl=HOUR_S, label="both"))
+        await anyio.sleep(0.3)
+        tasks.start_soon(cluster.wait_any, *map(cluster.lock, pair))
         tasks.start_soon(cluster.barrier(f"{part}/barrier", parties=2).wait)
         schedule = cluster.schedule(f"{part}/schedule", every=HOUR_S)
         tasks.start_soon(schedule.run, lambda _: anyio.lowlevel.checkpoint())
@@ -278,14 +290,47 @@ async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
         for n in range(count)
     ]
     save = [*PROGRAM, "snapshot", "save", "backup.fm", "--url", url]
+    offers: dict[str, str] = {}
+
+    async def compact() -> None:
+        for part in PARTS:
+            if IS_SINCE_0_2:
+                await _join_and_leave(url)
+                offers[part] = await _offer(url, part)
+            if part == "snapshot":
+                await anyio.run_process(save, cwd=work, stderr=None)
+
     try:
-        return await _fill(
-            url, lambda: anyio.run_process(save, cwd=work, stderr=None), lambda: _copy(work, kept)
-        )
+        return {**await _fill(url, compact, lambda: _copy(work, kept)), "offers": offers}
     finally:
         for server in servers:
             server.kill()
             server.wait()
+
+
+async def _offer(url: str, part: str) -> str:
+    """Leave a lock to a process that has not come yet."""
+    async with folkmoot.open(url) as cluster:
+        await cluster.lock(f"{part}/offered").acquire()
+        async with cluster.hand_over(within=HOUR_S) as offer:
+            pass
+    return offer
+
+
+async def _join_and_leave(url: str) -> None:
+    """Have another server become a voter, and remove it."""
+    address, first = "127.0.0.1:27410,127.0.0.1:27411", "127.0.0.1:27401"
+    path = os.pathsep.join([os.environ["PYTHONPATH"], str(HERE)])
+    options = f"--address={address}", f"--join={first}", "--machine=old_data:Tally"
+    with tempfile.TemporaryDirectory() as folder:
+        command = [*PROGRAM, "server", f"--data-dir={folder}", *options]
+        environment = {**os.environ, "PYTHONPATH": path}
+        async with await anyio.open_process(command, env=environment, stderr=None):
+            member = [*PROGRAM, f"--url={url}", "--json", "member"]
+            await anyio.run_process([*member, "add", address], stderr=None)
+            listed = await anyio.run_process([*member, "ls"], stderr=None)
+            newest = max(map(int, re.findall(r'"node_id": ?(\d+)', listed.stdout.decode())))
+            await anyio.run_process([*member, "remove", str(newest)], stderr=None)
 
 
 def _copy(work: Path, kept: Path) -> None:

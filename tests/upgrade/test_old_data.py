@@ -79,6 +79,9 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
         assert session == grants["waiters"][0]
         assert token > grants["holder"][1]
         assert "1970-" not in str(await cluster.explain(f"{part}/lock"))
+    for part, offer in expected.get("offers", {}).items():
+        await cluster.take_over(offer)
+        await (await cluster.lock(f"{part}/offered").acquire(timeout=0)).release()
     await write(cluster, "new")
     return {**expected["data"], "new": await read(cluster, "new")}
 

@@ -27,6 +27,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core import loggers
 from folkmoot.core.choice import numbers
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
@@ -70,7 +71,7 @@ __all__ = [
     "StateChanges",
 ]
 
-logger = logging.getLogger("folkmoot.client")
+logger = loggers.client
 
 SMALL_BYTES = 2048
 """An operation of so many bytes fits into a frame, whatever `frame_bytes_max` is."""

@@ -11,7 +11,6 @@ gets little of the queue.
 from __future__ import annotations
 
 import json
-import logging
 import os
 import queue
 import threading
@@ -21,11 +20,12 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
+from folkmoot.core import loggers
 from folkmoot.core.audit import Audited
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.errors import ConfigError
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 CHANGES, RESOURCES, CLIENTS = "changes.jsonl", "resources.jsonl", "clients.jsonl"
 """The files: what was done to the cluster, to single resources, and what became of clients."""

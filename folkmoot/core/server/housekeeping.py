@@ -18,7 +18,6 @@ Who drives it: `core/server/disk_driver.py`, from the loop's thread. Answers com
 
 from __future__ import annotations
 
-import logging
 import queue
 import threading
 import time
@@ -26,6 +25,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from folkmoot.core import loggers
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.snapshot.jobs import Job
@@ -34,7 +34,7 @@ from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import StorageWriter
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 Then = Callable[[Any], None]
 _STEP_S = 0.001
 """Steps are taken until so much time of this thread is used; then it sleeps."""

@@ -13,7 +13,6 @@ session lives on, and may be resumed on another server. Else the newcomer is ref
 
 from __future__ import annotations
 
-import logging
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from itertools import islice
@@ -21,6 +20,7 @@ from operator import itemgetter
 
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.client_frames import FrameType, encode
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, NotAMember, Overloaded, RemoteProtocolError
@@ -36,7 +36,7 @@ from folkmoot.transport.credentials import NODE
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Receiver
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 STRANGERS_MAX = 32
 """Connections to the members' address that have not said who they are; the oldest gives way."""

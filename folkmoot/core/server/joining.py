@@ -8,13 +8,13 @@ whichever server answers, and of the leader that one names.
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import anyio
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import (
@@ -37,12 +37,10 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 ANSWER_S = 2.0
 """For so long one server is waited for."""
-ASK_AGAIN_S = 10.0
-"""A newcomer that is restarted asks so long whether it is still one; then it assumes that it is."""
 ANSWER_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
 """Between two questions, while the leader has not committed the entry that names the newcomer."""
@@ -54,6 +52,10 @@ class Elsewhere(Exception):
     def __init__(self, address: str, cluster_id: bytes) -> None:
         super().__init__(address)
         self.leader = address, cluster_id
+
+
+class _NoAnswer(Exception):
+    """`join` has given up."""
 
 
 @attrs.define(eq=False)
@@ -94,7 +96,12 @@ class _Answers:
 
 
 async def join(
-    transport: Transport, config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls
+    transport: Transport,
+    config: NodeConfig,
+    directory_id: bytes,
+    levels: Levels,
+    calls: Calls,
+    gives_up: Callable[[], bool] = lambda: False,
 ) -> Identity:
     """Have a cluster take this server in, and return what its data directory begins with.
 
@@ -126,6 +133,8 @@ async def join(
             text = f"{address}: {error}; the first server of a new cluster starts without --join"
             waiting.goes_on(text, anyio.current_time())
             rounds += 1
+            if rounds >= len(given) and gives_up() and isinstance(error, ConnectionLost):
+                raise _NoAnswer from error
             address, cluster_id = given[rounds % len(given)], b""
         except BadCommand as error:
             raise NotAMember(f"the cluster does not take this server in: {error}") from error
@@ -134,6 +143,30 @@ async def join(
                 return identity_of(answers.result, directory_id)
             waiting.goes_on("its leader has not agreed yet", anyio.current_time())
         await anyio.sleep(PAUSE_S)
+
+
+async def join_again(
+    transport: Transport, config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls
+) -> Identity | None:
+    """Ask as `join` does, for a newcomer that was restarted and may have been given up meanwhile.
+
+    None: nobody answers at the given addresses, but a member calls, which still counts on it.
+    """
+    called = anyio.Event()
+
+    def accept(link: Link) -> _Answers:
+        called.set()
+        return _Answers.too_early(link)
+
+    address = config.peer_listen or config.member().peer_address
+    listener = await transport.listen(address, accept, frame_bytes_max=1)
+    try:
+        return await join(transport, config, directory_id, levels, calls, gives_up=called.is_set)
+    except _NoAnswer:
+        return None
+    finally:
+        with anyio.CancelScope(shield=True):
+            await listener.aclose()
 
 
 async def check_free(transport: Transport, config: NodeConfig) -> None:

@@ -12,7 +12,6 @@ its leader.
 
 from __future__ import annotations
 
-import logging
 import math
 import random
 import time
@@ -22,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.client_frames import FrameType, decode
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
 from folkmoot.core.reminder import Reminder
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from folkmoot.core.replica.standing import Standing
     from folkmoot.transport.link import Link, Transport
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 PEER_FRAME_BYTES_MAX = 64 << 20
 """A member's frame: an append may carry one batch as large as a turn makes it."""

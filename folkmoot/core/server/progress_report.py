@@ -8,14 +8,15 @@ Who drives it: `core/server/server.py`.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import attrs
 
-log = logging.getLogger("folkmoot.progress")
+from folkmoot.core import loggers
+
+log = loggers.progress
 
 SAY_S = 2.0
 """What takes long says so this often in the log."""

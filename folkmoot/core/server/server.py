@@ -33,6 +33,7 @@ import anyio.lowlevel
 import attrs
 from anyio.abc import TaskStatus
 
+from folkmoot.core import loggers
 from folkmoot.core.client_frames import SMALL_BYTES_MAX
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError, StorageError
@@ -47,7 +48,7 @@ from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
-from folkmoot.core.server.joining import ASK_AGAIN_S, check_alone, check_free, join
+from folkmoot.core.server.joining import check_alone, check_free, join, join_again
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
@@ -70,7 +71,7 @@ from folkmoot.core.wakeup import Wakeup
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
 
-log = logging.getLogger("folkmoot.server")
+log = loggers.server
 
 IDLE_S = 10.0
 """The loop turns at least this often, whatever its timers say."""
@@ -197,10 +198,9 @@ class Server:
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)
-            # Who has heard a leader is called by it, also if those of --join are gone by now.
-            is_new = directory_id == identity.directory_id
-            with anyio.move_on_after(None if is_new else ASK_AGAIN_S):
-                return await join(self.transport, config, directory_id, levels, calls)
+            ask = join if directory_id == identity.directory_id else join_again
+            if joined := await ask(self.transport, config, directory_id, levels, calls):
+                return joined
         if found is None or found.is_blank:
             if config.join.replaces or not config.join.votes:
                 raise ConfigError(

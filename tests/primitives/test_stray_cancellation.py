@@ -1,0 +1,52 @@
+"""A job that lets the cancellation of another task out has failed; its worker was not cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+import folkmoot
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    return "asyncio"
+
+
+async def await_what_was_cancelled(_: object) -> None:
+    future = asyncio.get_running_loop().create_future()
+    future.cancel()
+    await future
+
+
+async def test_the_item_is_set_aside_and_the_worker_goes_on() -> None:
+    """Reproduces one item that ended each worker in turn, without a word."""
+    done = asyncio.Event()
+
+    async def work(task: folkmoot.Task[str]) -> None:
+        if task.value == "bad":
+            await await_what_was_cancelled(task)
+        done.set()
+        await asyncio.Event().wait()
+
+    async with folkmoot.open("memory://") as cluster:
+        jobs = cluster.queue("jobs", str, attempts=1)
+        for value in ("bad", "good"):
+            await jobs.put(value)
+        worker = asyncio.create_task(jobs.run(work))
+        worker.add_done_callback(lambda _: done.set())
+        await done.wait()
+        assert [one.value for one in await jobs.dead()] == ["bad"]
+        worker.cancel()
+        await asyncio.wait([worker])
+        assert worker.cancelled()
+        assert await jobs.get() == "good", "a real cancellation costs no attempt"
+
+
+async def test_an_election_says_what_has_ended_it() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        with pytest.raises(RuntimeError, match="was not cancelled"):
+            await cluster.election("e").run(await_what_was_cancelled)
