@@ -80,7 +80,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._wait_s = min(float(timeout[-1]), CONNECT_S)
         self._leading: dict[bytes, folkmoot.sync.Term[str]] = {}
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
-        self._leaving = threading.Lock()
+        self._leaving = threading.RLock()  # a signal's handler may call `stop`
         """Keeps a heartbeat from entering a group again that is being left."""
 
     def _start(self) -> None:

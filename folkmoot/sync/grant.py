@@ -593,15 +593,17 @@ def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
 
 def _has_run(function: Callable[..., Any], answer: R) -> R:
     """Return a function's answer. Raises where its body is yet to run, without the grant."""
-    if isawaitable(answer) and not asyncio.isfuture(answer):
+    if isawaitable(answer) and not (asyncio.isfuture(answer) and answer.done()):
         if iscoroutine(answer):
             answer.close()
         raise WrongFunction(
             f"{function!r} is `async def`, which threads do not run: write `def`, or use "
             "`folkmoot` in place of `folkmoot.sync`"
         )
-    # A decorator need not say what it wraps, so the answer tells. `contextmanager` hides it.
-    inner = getattr(answer, "gen", answer) if isinstance(answer, AbstractContextManager) else answer
+    # A decorator need not say what it wraps, so the answer tells. A context manager may hide it.
+    inner: object = answer
+    if isinstance(answer, AbstractContextManager):
+        inner = getattr(answer, "gen", None) or getattr(answer, "thing", None)  # of contextlib
     if isinstance(inner, GeneratorType | AsyncGeneratorType) and inner.__name__ != "<genexpr>":
         raise WrongFunction(
             f"{function!r} gives a generator, whose body would not run now: write it without "

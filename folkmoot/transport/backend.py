@@ -8,9 +8,12 @@ imported: where it runs, the application has imported it.
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from contextvars import ContextVar
 from typing import Any, Literal
+
+import anyio
 
 from folkmoot.core.errors import UsageError
 
@@ -56,6 +59,8 @@ def is_stray_cancellation(error: BaseException) -> bool:
     """Whether this is asyncio's cancellation of something else than the task that runs."""
     if not isinstance(error, asyncio.CancelledError):
         return False
+    if anyio.current_effective_deadline() == -math.inf:
+        return False  # a scope is cancelled, and a thread has noticed before the task was told
     task: Any = running_task()
     return running_backend() == "trio" or not task.cancelling()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
+from unittest import mock
 
 import anyio
 import attrs
@@ -12,9 +13,11 @@ import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.client.client import Client
+from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
 from folkmoot.core.log_write import HardState
+from folkmoot.core.server.joining import _Callers
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles
@@ -197,6 +200,14 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
         second = await machines.start(5 if meanwhile == "moved" else 2, join, disk=2)
     await until(lambda: has_settled(first, [1, node_id]))
     assert second.failed is None
+
+
+async def test_a_health_check_does_not_pass_for_a_member_that_calls() -> None:
+    callers, link = _Callers(), mock.Mock()
+    callers.accept(link).on_closed(link, "it only connects")
+    assert not callers.greeted.is_set()
+    callers.accept(link).on_frames(link, [(FrameType.HELLO, 0, b"")])
+    assert callers.greeted.is_set()
 
 
 async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Machines) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import anyio
 import pytest
 
 import folkmoot
@@ -44,6 +45,21 @@ async def test_the_item_is_set_aside_and_the_worker_goes_on() -> None:
         await asyncio.wait([worker])
         assert worker.cancelled()
         assert await jobs.get() == "good", "a real cancellation costs no attempt"
+
+
+async def test_a_cancellation_that_a_thread_notices_first_costs_no_attempt() -> None:
+    scope = anyio.CancelScope()
+
+    def crunch() -> None:
+        anyio.from_thread.run_sync(scope.cancel)
+        anyio.from_thread.check_cancelled()
+
+    async with folkmoot.open("memory://") as cluster:
+        jobs = cluster.queue("jobs", str, attempts=1)
+        await jobs.put("long")
+        with scope:
+            await jobs.run(lambda _: anyio.to_thread.run_sync(crunch))
+        assert await jobs.get(timeout=5) == "long"
 
 
 async def test_an_election_says_what_has_ended_it() -> None:

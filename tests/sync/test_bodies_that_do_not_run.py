@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+import asyncio
+from collections.abc import Generator
+from contextlib import closing, contextmanager
 from functools import wraps
 from typing import Any
 
@@ -13,7 +14,7 @@ import folkmoot.sync
 from folkmoot import UsageError
 
 
-def generator(*_: object) -> Iterator[None]:
+def generator(*_: object) -> Generator[None]:
     yield
 
 
@@ -21,12 +22,26 @@ async def coroutine() -> None:
     pass
 
 
+def pending() -> Any:
+    with closing(asyncio.new_event_loop()) as loop:
+        return loop.create_future()
+
+
 @wraps(coroutine)
 def decorated() -> Any:
     return coroutine()
 
 
-@pytest.mark.parametrize("function", [contextmanager(generator), decorated, lambda: generator(1)])
+@pytest.mark.parametrize(
+    "function",
+    [
+        contextmanager(generator),
+        decorated,
+        lambda: generator(1),
+        lambda: closing(generator()),
+        pending,
+    ],
+)
 def test_exclusive_sees_through_decorators(function: Any) -> None:
     with folkmoot.sync.open("memory://") as cluster, pytest.raises(UsageError):
         cluster.exclusive("lock")(function)()

@@ -95,6 +95,31 @@ class _Answers:
             self.came.set()
 
 
+class _Callers:
+    """Those who connect to a newcomer while it asks: members greet it, health checks do not."""
+
+    def __init__(self) -> None:
+        self.greeted = anyio.Event()
+        self._link: Link | None = None
+
+    def accept(self, link: Link) -> _Callers:
+        self.close()  # one at a time is enough: a member tries again
+        self._link = link
+        return self
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.close("it is about to join")
+
+    def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        if any(frame_type == FrameType.HELLO for frame_type, _, _ in frames):
+            self.greeted.set()
+        link.close("it is about to join")
+
+    def on_closed(self, link: Link, reason: str) -> None:
+        pass
+
+
 async def join(
     transport: Transport,
     config: NodeConfig,
@@ -152,19 +177,15 @@ async def join_again(
 
     None: nobody answers at the given addresses, but a member calls, which still counts on it.
     """
-    called = anyio.Event()
-
-    def accept(link: Link) -> _Answers:
-        called.set()
-        return _Answers.too_early(link)
-
+    callers = _Callers()
     address = config.peer_listen or config.member().peer_address
-    listener = await transport.listen(address, accept, frame_bytes_max=1)
+    listener = await transport.listen(address, callers.accept, frame_bytes_max=ANSWER_BYTES_MAX)
     try:
-        return await join(transport, config, directory_id, levels, calls, gives_up=called.is_set)
+        return await join(transport, config, directory_id, levels, calls, callers.greeted.is_set)
     except _NoAnswer:
         return None
     finally:
+        callers.close()
         with anyio.CancelScope(shield=True):
             await listener.aclose()
 
