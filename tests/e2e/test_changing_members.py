@@ -13,11 +13,10 @@ import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.client.client import Client
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
 from folkmoot.core.log_write import HardState
-from folkmoot.core.server.joining import _Callers
+from folkmoot.core.server import joining
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles
@@ -202,12 +201,29 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
     assert second.failed is None
 
 
-async def test_a_health_check_does_not_pass_for_a_member_that_calls() -> None:
-    callers, link = _Callers(), mock.Mock()
-    callers.accept(link).on_closed(link, "it only connects")
-    assert not callers.greeted.is_set()
-    callers.accept(link).on_frames(link, [(FrameType.HELLO, 0, b"")])
-    assert callers.greeted.is_set()
+async def test_who_was_given_up_asks_until_the_cluster_is_back(
+    machines: Machines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reproduces one that went on under its old id: after a while, or after a health check."""
+    first = await machines.start(1)
+    await until(lambda: has_settled(first, [1]))
+    first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
+    await machines.start(2, "m1:2")
+    await machines.stop(2)
+    HardStateFile.load(machines.disks[2]).replace(HardState(1))
+    await until(lambda: remove([first], 2))
+    await until(lambda: has_settled(first, [1]))
+    await machines.stop(1)
+    asked = mock.AsyncMock(wraps=joining.ask_server)
+    monkeypatch.setattr(joining, "ask_server", asked)
+    machines.tasks.start_soon(machines.start, 2, "m1:2")
+    await until(lambda: asked.call_count)
+    async with MemoryTransport(machines.network, "probe") as probe:
+        await probe.connect("m2:1", mock.Mock(), frame_bytes_max=1)
+        before = asked.call_count
+        await until(lambda: asked.call_count > before + 2)
+    again = await machines.start(1)
+    await until(lambda: has_settled(again, [1, 3]))
 
 
 async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Machines) -> None:

@@ -595,3 +595,18 @@ def test_a_handler_may_use_the_cluster_while_logging_is_configured() -> None:
         logging.config.dictConfig({"version": 1, "handlers": {"mine": {"()": handler}}})
     """
     assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30) == "1\n"
+
+
+def test_a_call_leaves_nothing_to_the_garbage_collector() -> None:
+    """In a process of its own: the clusters of other tests become garbage as their threads end."""
+    program = """if True:
+        import gc, folkmoot.sync
+        counter = folkmoot.sync.open("memory://").counter("collected")
+        counter.add(1)
+        gc.collect()
+        gc.disable()
+        for _ in range(100):
+            counter.add(1)
+        print(gc.collect())
+    """
+    assert int(subprocess.check_output([sys.executable, "-c", program], timeout=30)) < 100

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED
@@ -18,7 +19,7 @@ from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
 from folkmoot.cli.processes import local_cluster
-from folkmoot.integrations.apscheduler import _come_before_changes, _Runs, only_one
+from folkmoot.integrations.apscheduler import _Runs, only_one
 from folkmoot.sync import thread
 
 pytestmark = pytest.mark.e2e
@@ -228,10 +229,11 @@ def test_any_process_has_a_job_of_their_store_run_now_under_the_next_leader_too(
 
     ran: queue.Queue[str] = queue.Queue()
     other = make()
-    other.start(paused=True)
-    other.add_job("os:getpid", "interval", id="daily", hours=24)
     with folkmoot.sync.open("memory://") as cluster, ExitStack() as ended:
-        _come_before_changes(other, _Runs(cluster.map("shared/runs", float)))  # it never leads
+        standing_by = mock.Mock(map=cluster.map)
+        standing_by.election.side_effect = folkmoot.ClosedError("it never leads")
+        only_one(other, standing_by, "shared")
+        other.add_job("os:getpid", "interval", id="daily", hours=24)
         ended.callback(other.shutdown)
         for number in range(2):
             leading = make()

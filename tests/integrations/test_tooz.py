@@ -101,6 +101,25 @@ def test_a_heartbeat_does_not_undo_leaving(
         driver.stop()
 
 
+def test_a_signal_may_leave_a_group_that_a_heartbeat_enters_again(
+    folkmoot_servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reproduces a handler whose `stop` waited for a lock of its own thread."""
+    driver, left = coordination.get_coordinator(folkmoot_servers.url, b"me"), threading.Event()
+
+    def interrupted(*_: object, **__: object) -> None:
+        driver.leave_group(b"signalled").get()
+        left.set()
+
+    driver.start()
+    driver.join_group_create(b"signalled")
+    monkeypatch.setattr(folkmoot.sync.Map, "touch", lambda *_, **__: None)  # it has expired
+    monkeypatch.setattr(folkmoot.sync.Map, "create", interrupted)
+    threading.Thread(target=driver.heartbeat, daemon=True).start()
+    assert left.wait(10)
+    driver.stop()
+
+
 def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
     behind: folkmoot.sync.ReadWriteLock,
 ) -> None:

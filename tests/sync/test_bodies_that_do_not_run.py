@@ -47,6 +47,13 @@ def test_exclusive_sees_through_decorators(function: Any) -> None:
         cluster.exclusive("lock")(function)()
 
 
+def test_a_future_that_is_done_is_a_result() -> None:
+    future = pending()
+    future.set_result(1)
+    with folkmoot.sync.open("memory://") as cluster:
+        assert cluster.exclusive("lock")(lambda: future)() is future
+
+
 def test_a_generator_expression_is_a_result() -> None:
     with folkmoot.sync.open("memory://") as cluster:
         assert [*cluster.exclusive("lock")(lambda: (2 * n for n in (1, 2)))()] == [2, 4]

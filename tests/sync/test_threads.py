@@ -57,19 +57,6 @@ def test_threads_share_a_cluster(cluster: folkmoot.sync.Cluster) -> None:
     assert most == 1
 
 
-def test_a_call_leaves_nothing_to_the_garbage_collector(cluster: folkmoot.sync.Cluster) -> None:
-    counter = cluster.counter("collected")
-    counter.add(1)
-    gc.collect()
-    gc.disable()
-    try:
-        for _ in range(100):
-            counter.add(1)
-        assert gc.collect() < 100
-    finally:
-        gc.enable()
-
-
 def test_a_grant_without_a_body_passes_on_when_it_is_revoked(
     cluster: folkmoot.sync.Cluster,
 ) -> None:
@@ -389,6 +376,27 @@ def test_a_handler_that_is_stuck_is_waited_for_once(cluster: folkmoot.sync.Clust
         goes_on.set()
         assert logs._flushed is not None
         logs._flushed.wait()
+
+
+@pytest.mark.parametrize("disabled_to", [logging.NOTSET, logging.WARNING])
+@pytest.mark.parametrize("is_disabled", [False, True])
+def test_levels_are_enabled_as_logging_has_them(
+    cluster: folkmoot.sync.Cluster,
+    caplog: pytest.LogCaptureFixture,
+    monkeypatch: pytest.MonkeyPatch,
+    disabled_to: int,
+    is_disabled: bool,
+) -> None:
+    cluster.counter("starts the loop").get()
+    logger, levels = logging.getLogger("folkmoot.client"), range(10, 60, 10)
+    caplog.set_level(logging.INFO, "folkmoot")
+    monkeypatch.setattr(logger, "disabled", is_disabled)
+    logging.disable(disabled_to)
+    try:
+        expected = [logging.Logger.isEnabledFor(logger, level) for level in levels]
+        assert [logger.isEnabledFor(level) for level in levels] == expected
+    finally:
+        logging.disable(logging.NOTSET)
 
 
 def test_no_logger_of_the_event_loop_is_forgotten() -> None:
