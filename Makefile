@@ -57,8 +57,8 @@ faults: $(STAMP) ## real processes under real faults: FAULT=power-cut, PRIMITIVE
 		$(if $(PRIMITIVE),--primitive $(PRIMITIVE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
 
 faults-all: FAULT = each
-faults-all: ROUNDS = 5
-faults-all: faults ## the same with every fault, five times each
+faults-all: PRIMITIVE = each
+faults-all: faults ## a cell for each primitive under each fault: some hours
 
 load: $(STAMP) ## overload, 2,000 clients at once, a stalled watcher, a million events
 	$(BIN)/python -m benchmarks.load $(ARGS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -123,6 +124,20 @@ async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path
         assert "client/cron" in await run_as_root("--json status --sessions")
         await run_as_root("token revoke cron")
         assert "client/cron" not in await run_as_root("--json status --sessions")
+
+
+@pytest.mark.usefixtures("expected")
+async def test_an_encrypted_backup_is_restored_with_its_rules(tmp_path: Path) -> None:
+    old, new = tmp_path / "secured", tmp_path / "restored"
+    if not old.is_dir():
+        pytest.skip("that release had neither")
+    new.mkdir()
+    servers = lay_out(new, 1)
+    keyring = shutil.copy(old / "keyring", new)
+    options = f"--config={servers.servers[0].config_path}", f"--set=storage.keyring={keyring}"
+    run("snapshot", "restore", str(old / "backup.fm"), *options)
+    async with old_data.secured_server(new, servers.url) as run_as_root:
+        assert await run_as_root("--json access ls") == (old / "policy.json").read_text()
 
 
 @pytest.mark.parametrize("source", ["backup", "directory"])
