@@ -273,7 +273,7 @@ class Lock(ToozLock):
         super().__init__(name)
         self._lock = lock
         self._acquired: list[_Acquired] = []
-        self._changing = threading.Lock()
+        self._changing = threading.RLock()  # a signal's handler may call `release`
         """Around each use of `_acquired`; never held while the cluster is asked."""
 
     @property

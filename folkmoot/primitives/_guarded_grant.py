@@ -602,4 +602,6 @@ def _leave(
         absorbed = scope.__exit__(kind, error, trace)
     except BaseException as rest:  # noqa: BLE001  # a group without the scope's own cancellation
         return rest
+    if scope.cancel_called and error is not None and is_stray_cancellation(error):
+        return None  # nothing around it is cancelled: the loss is what has ended the body
     return None if absorbed else error

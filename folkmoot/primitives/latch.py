@@ -101,9 +101,11 @@ class Latch(Waiting):
         await self._wait(*operation, timeout=timeout, wanted="a count of 0", again=(None,))
 
     async def count(self, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the rest; None while nobody has said how much there is in all."""
+        """Return the rest; None if this latch has no `count`, and nobody has said one yet."""
         found = await self.describe(**options)
-        return self._count if found.count is None and not found.done else found.count
+        if found.count is None and self._count is not None:
+            return max(0, self._count - found.done)
+        return found.count
 
     async def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
         """Return the count, and who waits."""

@@ -13,7 +13,7 @@ import asyncio
 import threading
 import warnings
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, ExitStack, suppress
 from functools import partial, wraps
 from inspect import (
     isasyncgenfunction,
@@ -602,7 +602,7 @@ def _has_run(function: Callable[..., Any], answer: R) -> R:
         )
     # A decorator need not say what it wraps, so the answer tells. A context manager may hide it.
     inner: object = answer
-    if isinstance(answer, AbstractContextManager):
+    if isinstance(answer, AbstractContextManager | AbstractAsyncContextManager):
         inner = getattr(answer, "gen", None) or getattr(answer, "thing", None)  # of contextlib
     if isinstance(inner, GeneratorType | AsyncGeneratorType) and inner.__name__ != "<genexpr>":
         raise WrongFunction(

@@ -13,8 +13,10 @@ import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.client.client import Client
+from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
+from folkmoot.core.identity import Identity
 from folkmoot.core.log_write import HardState
 from folkmoot.core.server import joining
 from folkmoot.core.storage.files import Files
@@ -23,6 +25,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.primitives.counter import Counter
+from folkmoot.transport.codec import pack
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 
 pytestmark = pytest.mark.anyio
@@ -224,6 +227,22 @@ async def test_who_was_given_up_asks_until_the_cluster_is_back(
         await until(lambda: asked.call_count > before + 2)
     again = await machines.start(1)
     await until(lambda: has_settled(again, [1, 3]))
+
+
+async def test_only_a_member_that_calls_a_newcomer_by_its_id_ends_its_asking() -> None:
+    callers, link = joining._Callers(Identity(b"directory", NodeId(2), b"", b"ours")), mock.Mock()
+    callers.accept(link).on_closed(link, "a health check only connects")
+    strangers: list[list[object]] = [
+        ["client", b"ours", 0, {"to": 2}],
+        ["peer", b"theirs", 1, {"to": 2}],
+        ["peer", b"ours", 1, {"to": 3}],
+        ["peer", b"ours", 1, "an older release"],
+        ["too short"],
+    ]
+    for hello in [*strangers, ["peer", b"ours", 1, {"to": 2}]]:
+        assert not callers.greeted.is_set()
+        callers.accept(link).on_frames(link, [(FrameType.HELLO, 0, pack([2, *hello]))])
+    assert callers.greeted.is_set()
 
 
 async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Machines) -> None:

@@ -120,6 +120,24 @@ def test_a_signal_may_leave_a_group_that_a_heartbeat_enters_again(
     driver.stop()
 
 
+def test_a_signal_may_release_while_its_thread_asks(
+    behind: folkmoot.sync.ReadWriteLock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Reproduces a handler whose `release` waited for a lock of its own thread."""
+    lock, released = Lock(b"x", behind), threading.Event()
+
+    def interrupted(_: object) -> bool:
+        monkeypatch.undo()
+        if lock.release():
+            released.set()
+        return False
+
+    assert lock.acquire()
+    monkeypatch.setattr(folkmoot.sync.Grant, "held", property(interrupted))
+    threading.Thread(target=lock.is_still_owner, daemon=True).start()
+    assert released.wait(10)
+
+
 def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(
     behind: folkmoot.sync.ReadWriteLock,
 ) -> None:

@@ -21,6 +21,15 @@ async def test_a_transaction_counts_several_times() -> None:
         await cluster.latch("l").wait(timeout=5)
 
 
+async def test_who_names_the_count_reads_the_rest_although_others_came_first() -> None:
+    async with folkmoot.open("memory://") as cluster:
+        worker, coordinator = cluster.latch("l"), cluster.latch("l", count=3)
+        await worker.count_down()
+        assert [await worker.count(), await coordinator.count()] == [None, 2]
+        await worker.count_down(5)
+        assert await coordinator.count() == 0
+
+
 async def test_one_key_too_many_refuses_all(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(latch_machine, "KEYS_MAX", 2)
     async with folkmoot.open("memory://") as cluster:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
-from contextlib import closing, contextmanager
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import wraps
 from typing import Any
 
@@ -15,6 +15,10 @@ from folkmoot import UsageError
 
 
 def generator(*_: object) -> Generator[None]:
+    yield
+
+
+async def async_generator() -> AsyncGenerator[None]:
     yield
 
 
@@ -36,6 +40,7 @@ def decorated() -> Any:
     "function",
     [
         contextmanager(generator),
+        asynccontextmanager(async_generator),
         decorated,
         lambda: generator(1),
         lambda: closing(generator()),

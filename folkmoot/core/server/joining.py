@@ -25,6 +25,7 @@ from folkmoot.core.errors import (
     NotAMember,
     NotLeader,
     OtherCluster,
+    RemoteProtocolError,
     Unavailable,
     from_wire,
 )
@@ -96,10 +97,11 @@ class _Answers:
 
 
 class _Callers:
-    """Those who connect to a newcomer while it asks: members greet it, health checks do not."""
+    """Who connects to a newcomer while it asks. Only a member that calls it by its id counts."""
 
-    def __init__(self) -> None:
+    def __init__(self, own: Identity) -> None:
         self.greeted = anyio.Event()
+        self._own = own
         self._link: Link | None = None
 
     def accept(self, link: Link) -> _Callers:
@@ -112,9 +114,17 @@ class _Callers:
             self._link.close("it is about to join")
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
-        if any(frame_type == FrameType.HELLO for frame_type, _, _ in frames):
+        if any(kind == FrameType.HELLO and self._is_meant(body) for kind, _, body in frames):
             self.greeted.set()
         link.close("it is about to join")
+
+    def _is_meant(self, hello: bytes) -> bool:
+        try:
+            _, role, cluster_id, _, told = decode(FrameType.HELLO, hello)
+        except RemoteProtocolError:
+            return False
+        wanted = told.get("to") if type(told) is dict else None
+        return (role, cluster_id, wanted) == ("peer", self._own.cluster_id, self._own.node_id)
 
     def on_closed(self, link: Link, reason: str) -> None:
         pass
@@ -171,17 +181,19 @@ async def join(
 
 
 async def join_again(
-    transport: Transport, config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls
+    transport: Transport, config: NodeConfig, own: Identity, levels: Levels, calls: Calls
 ) -> Identity | None:
     """Ask as `join` does, for a newcomer that was restarted and may have been given up meanwhile.
 
     None: nobody answers at the given addresses, but a member calls, which still counts on it.
     """
-    callers = _Callers()
+    callers = _Callers(own)
     address = config.peer_listen or config.member().peer_address
     listener = await transport.listen(address, callers.accept, frame_bytes_max=ANSWER_BYTES_MAX)
     try:
-        return await join(transport, config, directory_id, levels, calls, callers.greeted.is_set)
+        return await join(
+            transport, config, own.directory_id, levels, calls, callers.greeted.is_set
+        )
     except _NoAnswer:
         return None
     finally:

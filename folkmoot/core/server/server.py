@@ -198,8 +198,9 @@ class Server:
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)
-            ask = join if directory_id == identity.directory_id else join_again
-            if joined := await ask(self.transport, config, directory_id, levels, calls):
+            if found is None or directory_id == identity.directory_id:
+                return await join(self.transport, config, directory_id, levels, calls)
+            if joined := await join_again(self.transport, config, found, levels, calls):
                 return joined
         if found is None or found.is_blank:
             if config.join.replaces or not config.join.votes:
