@@ -17,6 +17,7 @@ from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.planted.registry import TWINS
 from tests.sim.campaign import LONG_RUN, Tally, run_all, with_bug
 from tests.sim.checks import Violation
+from tests.sim.nemesis import faults_of
 from tests.sim.options import CHANGES, Options
 from tests.sim.picture import draw
 from tests.sim.shrink import RUNS, Shrinker
@@ -36,6 +37,12 @@ def main(argv: list[str] | None = None) -> int:
             options = Options.parse(arguments.options)
         except ValueError as error:
             parser.error(f"--options: {error}")
+        kinds = [act.__name__ for _, act in faults_of(options)]
+        if idle := {one.kind for one in options.faults or ()} - set(kinds):
+            parser.error(
+                f"--options: {min(idle)!r} would not strike: it needs its rate, as `crash` needs "
+                f"crash_rate=0.1. These have one: {', '.join(kinds) or 'none'}"
+            )
     elif arguments.seed is not None:
         options = Options.draw(arguments.seed, arguments.nodes, arguments.changes)
     elif arguments.html:

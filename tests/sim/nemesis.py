@@ -15,7 +15,7 @@ from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.types import NodeId
 from tests.core.known import known_by
 from tests.sim.network import Way
-from tests.sim.options import Fault
+from tests.sim.options import Fault, Options
 
 if TYPE_CHECKING:
     from tests.sim.client import SimClient
@@ -57,30 +57,7 @@ class Nemesis:
         self.world = world
         self.rng = SeekableRandom(rng)
         self.struck: list[Fault] = []
-        options = world.options
-        rates: list[tuple[float, Callable[[], None]]] = [
-            (options.crash_rate, self.crash),
-            (options.partition_rate, self.partition),
-            (options.one_way_rate, self.one_way),
-            (options.break_rate, self.break_connection),
-            (options.pause_rate, self.pause),
-            (options.transfer_rate, self.transfer),
-            (options.stop_rate, self.stop),
-            (options.member_rate, self.change_members),
-            (options.member_rate / 2, self.lose_disk),
-            (options.mix_up_rate / 2, self.stranger),
-            (options.mix_up_rate / 2, self.move),
-            (options.clock_change_rate, self.change_clock),
-            (options.slow_disk_rate, self.slow_disk),
-            (options.disk_failure_rate, self.fail_disk),
-            (options.full_disk_rate, self.fill_disk),
-            (options.want_rate, self.want_snapshot),
-            (options.away_rate, self.send_away),
-            (options.client_crash_rate, self.crash_client),
-            (options.client_pause_rate, self.pause_client),
-            (options.upgrade_rate, self.upgrade),
-        ]
-        self._acts = [(rate, act) for rate, act in rates if rate]
+        self._acts = faults_of(world.options)
         self._rate = sum(rate for rate, _ in self._acts)
         self.is_over = False
 
@@ -109,9 +86,9 @@ class Nemesis:
                 self.rng.seek(fault.position)
                 self._do(act)
 
-    def _do(self, act: Callable[[], None]) -> None:
+    def _do(self, act: Callable[[Nemesis], None]) -> None:
         self.struck.append(Fault(act.__name__, self.world.scheduler.now, self.rng.position))
-        act()
+        act(self)
 
     # -- who -----------------------------------------------------------------------------------
 
@@ -143,6 +120,21 @@ class Nemesis:
             member.strike = self.rng.choice(COMPACTING)
         else:
             member.disk.cut_power_soon(4)
+
+    def blackout(self) -> None:
+        """Cut the power of all servers."""
+        self.world.trace.count("blackouts")
+        for member in self.world.up:
+            member.crash(power_cut=True)
+
+    def take_memory(self) -> None:
+        """Let a server have next to no memory for a while."""
+        member = self._victim()
+        if member is not None:
+            member.free_memory = self.rng.randint(0, 1 << 15)
+            self.world.trace.count("low memories")
+            self.world.trace.add("low memory", member.name, member.free_memory)
+            self.world.scheduler.after(2 * self._while(), setattr, member, "free_memory", 1 << 40)
 
     def stop(self) -> None:
         """Ask a server to stop gracefully."""
@@ -413,6 +405,35 @@ class Nemesis:
     def _while(self) -> float:
         """How long a fault lasts: some moments, or beyond the timeouts."""
         return self.rng.choice((0.1, 0.6, 2.0)) * (0.5 + self.rng.random())
+
+
+def faults_of(options: Options) -> list[tuple[float, Callable[[Nemesis], None]]]:
+    """Return the faults that these options have, each with its rate."""
+    rates: list[tuple[float, Callable[[Nemesis], None]]] = [
+        (options.crash_rate, Nemesis.crash),
+        (options.partition_rate, Nemesis.partition),
+        (options.one_way_rate, Nemesis.one_way),
+        (options.break_rate, Nemesis.break_connection),
+        (options.pause_rate, Nemesis.pause),
+        (options.transfer_rate, Nemesis.transfer),
+        (options.stop_rate, Nemesis.stop),
+        (options.member_rate, Nemesis.change_members),
+        (options.member_rate / 2, Nemesis.lose_disk),
+        (options.mix_up_rate / 2, Nemesis.stranger),
+        (options.mix_up_rate / 2, Nemesis.move),
+        (options.clock_change_rate, Nemesis.change_clock),
+        (options.slow_disk_rate, Nemesis.slow_disk),
+        (options.disk_failure_rate, Nemesis.fail_disk),
+        (options.full_disk_rate, Nemesis.fill_disk),
+        (options.want_rate, Nemesis.want_snapshot),
+        (options.away_rate, Nemesis.send_away),
+        (options.client_crash_rate, Nemesis.crash_client),
+        (options.client_pause_rate, Nemesis.pause_client),
+        (options.upgrade_rate, Nemesis.upgrade),
+        (options.blackout_rate, Nemesis.blackout),
+        (options.memory_rate, Nemesis.take_memory),
+    ]
+    return [(rate, act) for rate, act in rates if rate]
 
 
 def both(one: str, other: str) -> set[Way]:

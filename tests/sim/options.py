@@ -84,6 +84,10 @@ class Options:
     power_cut: float = 0.5
     """The part of crashes in which what was not synced may be lost, in any subset and parts."""
     instant_restart: float = 0.5
+    blackout_rate: float = 0.0
+    """All servers lose power at once."""
+    memory_rate: float = 0.0
+    """A server has next to no memory for a while."""
     pause_rate: float = 0.0
     transfer_rate: float = 0.0
     stop_rate: float = 0.0
@@ -323,6 +327,7 @@ class Options:
             primitive_rate=Maybe(random.Random(f"folkmoot primitives {seed}")).rate(0.5, 1.0, 8.0),
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
             encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),
+            **(_draw_later_faults(seed) if seed >= STORED_SEEDS else {}),
             low_bounds=seed >= STORED_SEEDS and seed % 3 == 0,
         )
         for one in [changes] if changes else _draw_changes(seed):
@@ -413,6 +418,11 @@ def _draw_answers(rng: random.Random) -> dict[str, Any]:
         "frame_bytes": rng.choice((1, 64, 512, 256 << 10)),
         "full_bytes": rng.choice((32, 256, 2048, 1 << 20)),
     }
+
+
+def _draw_later_faults(seed: int) -> dict[str, Any]:
+    maybe = Maybe(random.Random(f"folkmoot later faults {seed}"))
+    return {"blackout_rate": maybe.rate(0.3, 0.05, 0.3), "memory_rate": maybe.rate(0.3, 0.1, 0.6)}
 
 
 def _short(value: Any) -> str:

@@ -33,6 +33,7 @@ MARKS = {
     **dict.fromkeys(("slow disk", "failing disk", "full disk", "fault", "break"), "fault"),
     **dict.fromkeys(("members", "transfer", "stop", "upgrade", "rollback", "move"), "operator"),
     **dict.fromkeys(("compacted", "snapshot taken"), "snapshot"),
+    "low memory": "fault",
     "event": "event",
 }
 """Records of the trace that are drawn, and as what."""

@@ -35,6 +35,15 @@ def test_faults_that_were_written_down_give_the_same_trace() -> None:
     assert simulate(Options.parse(listed.describe())).digest == digest
 
 
+@pytest.mark.parametrize("line", ["crash_rate=0.1 faults=crsh@1.5/0", "faults=crash@1.5/0"])
+def test_a_fault_that_would_not_strike_is_refused(
+    line: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit):
+        main(["--options", line])
+    assert "would not strike" in capsys.readouterr().err
+
+
 def test_a_failure_is_shrunk_to_a_line_that_fails_only_with_the_bug() -> None:
     options = attrs.evolve(ROUGH, nodes=5, power_cut=1.0)
     with with_bug("log_never_synced"):

@@ -52,6 +52,8 @@ SOMETIMES = (
     "crashes",
     "power cuts",
     "kills",
+    "blackouts",
+    "low memories",
     "crashes after a send",
     "crashes before a sync",
     "crashes after a sync",
