@@ -1,7 +1,7 @@
 """Output that nobody takes: the pipe is full, Ctrl-S was typed, or the reader has gone.
 
-A write that waits stops the event loop. That must keep neither a command running whose grant is
-lost, nor us from ending when we are told to.
+A write that waits stops the event loop. That must not stop a server, keep a command running whose
+grant is lost, or keep us from ending when we are told to.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import queue
 import select
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, suppress
 
 WAITING_MAX = 1000
@@ -50,20 +50,26 @@ class _Aside(io.TextIOBase):
 
     def _pass_on(self) -> None:
         # Not through sys.stderr: Python needs the lock of its buffer to exit.
-        for text in iter(self._waiting.get, None):
-            data = text.encode(errors="backslashreplace")
+        texts: list[str | None] = []
+        while None not in texts:
+            # All at once: beside a busy event loop, this thread has few turns.
+            texts = [self._waiting.get() for _ in range(max(1, self._waiting.qsize()))]
+            data = "".join(filter(None, texts)).encode(errors="backslashreplace")
             with suppress(OSError):
                 while data:
                     data = data[os.write(2, data) :]
 
 
 @contextmanager
-def stderr_aside() -> Iterator[None]:
-    """Let nothing that is written to `sys.stderr` in the block wait or fail."""
+def stderr_aside() -> Iterator[Callable[[], None]]:
+    """Let nothing that is written to `sys.stderr` in the block wait or fail.
+
+    Yields what writes the rest, for who exits without leaving the block.
+    """
     aside = _Aside()
     try:
         with redirect_stderr(aside):
-            yield
+            yield aside.finish
     finally:
         aside.finish()
 

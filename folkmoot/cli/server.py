@@ -13,7 +13,7 @@ import re
 import signal
 import sys
 import threading
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
 import attrs
@@ -141,17 +141,21 @@ def server(
 
     import anyio
 
+    from folkmoot.cli.blocked_output import stderr_aside
     from folkmoot.transport.descriptors import raise_limit
 
     raise_limit()
-    return anyio.run(
-        serve,
-        config,
-        kinds,
-        options.config,
-        backend="asyncio",
-        backend_options={"use_uvloop": has_uvloop()},
-    )
+    # A log collector that stalls must not stop the server. A terminal is needed itself, for bars.
+    with nullcontext(sys.stderr.flush) if sys.stderr.isatty() else stderr_aside() as flush_log:
+        return anyio.run(
+            serve,
+            config,
+            kinds,
+            options.config,
+            flush_log,
+            backend="asyncio",
+            backend_options={"use_uvloop": has_uvloop()},
+        )
 
 
 def server_config(
@@ -281,7 +285,10 @@ def _stop_with_stdin() -> None:
 
 
 async def serve(
-    config: NodeConfig, machines: Sequence[type[Machine]] = (), config_file: str | None = None
+    config: NodeConfig,
+    machines: Sequence[type[Machine]],
+    config_file: str | None,
+    flush_log: Callable[[], None],
 ) -> int:
     """Run the node until it is told to stop or has to. Raises what stopped it."""
     import anyio
@@ -298,7 +305,7 @@ async def serve(
             _log_start(node)
             tasks.start_soon(_log_changes, node)
             tasks.start_soon(keep_giving_back)
-            tasks.start_soon(_stop_on_signal, node)
+            tasks.start_soon(_stop_on_signal, node, flush_log)
             await node.wait_stopped()
             tasks.cancel_scope.cancel()
     except Exception as error:
@@ -362,7 +369,7 @@ async def _draw(node: Node) -> None:
         bars.close()
 
 
-async def _stop_on_signal(node: Node) -> None:
+async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
     import anyio
 
     from folkmoot.cli.running import heeded
@@ -374,7 +381,7 @@ async def _stop_on_signal(node: Node) -> None:
             async for number in signals:
                 if stopping:
                     log.warning("%s again: stopping at once", signal.Signals(number).name)
-                    logging.shutdown()
+                    flush_log()
                     os._exit(128 + number)
                 stopping = True
                 log.info("%s: stopping", signal.Signals(number).name)

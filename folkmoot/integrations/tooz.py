@@ -297,12 +297,14 @@ class Lock(ToozLock):
             # hit another thread's grant, so only the oldest are forgotten.
             lost = [one for one in self._acquired if one.thread == me and not one.grant.held]
             for one in lost[:-LOST_MAX]:
-                self._acquired.remove(one)
+                self._forget(one)
             # Another thread waits its turn: else readers that overlap would starve a writer.
-            for one in self._acquired:
+            for one in [*self._acquired]:
                 if shared and one.is_shared and one.thread == me and one.grant.held:
-                    self._acquired.append(_Acquired(one.grant, shared))
-                    return True
+                    self._acquired.append(again := _Acquired(one.grant, shared))
+                    if one.grant.held:  # a signal's handler may have released it just now
+                        return True
+                    self._forget(again)
         if blocking is False:
             timeout = 0
         elif blocking is not True:
@@ -320,16 +322,24 @@ class Lock(ToozLock):
         """Give it back; False where this object does not hold it (any more)."""
         me = threading.get_ident()
         with self._changing:
-            if not self._acquired:
-                return False
             # Its own first, also if that is lost: another thread may have the lock by now.
-            mine = max(self._acquired, key=lambda one: (one.thread == me, one.grant.held))
-            self._acquired.remove(mine)
-            if any(one.grant is mine.grant for one in self._acquired):
+            order = sorted(self._acquired, key=lambda one: (one.thread != me, not one.grant.held))
+            mine = next(filter(self._forget, order), None)
+            if mine is None:
+                return False
+            if any(one.grant is mine.grant for one in [*self._acquired]):
                 return mine.grant.held
         try:
             mine.grant.release()
         except NotHeld:
+            return False
+        return True
+
+    def _forget(self, acquired: _Acquired) -> bool:
+        """Return False if a signal's handler has released it meanwhile."""
+        try:
+            self._acquired.remove(acquired)
+        except ValueError:
             return False
         return True
 

@@ -6,24 +6,19 @@ Each listener has its own, so a flood at the clients' address keeps no member ou
 from __future__ import annotations
 
 import logging
-import math
-from collections import Counter
 from collections.abc import Awaitable, Callable
 
 import anyio
 
 from folkmoot.core import loggers
 from folkmoot.transport.address import cause_of, origin_of
-
-logger = loggers.transport
+from folkmoot.transport.refusal_log import RefusalLog
 
 HANDSHAKES_MAX = 512
 """Under way at a time; beyond it the oldest of the origin that has most gives way. Each takes about
 50 KiB, and about 250 KiB if it claims to send the largest message that OpenSSL takes.
 """
 HANDSHAKE_TIMEOUT_S = 5.0
-LINES_S, LINES_MAX, LINES_PER_REASON_MAX = 60.0, 30, 3
-"""In so long, so many refusals are logged, and so many for one reason; the rest are counted."""
 CUT_SHORT = "the other side closed the connection during the TLS handshake"
 
 
@@ -37,9 +32,7 @@ class Handshakes:
         self._address = address
         self._by_origin: dict[str, dict[anyio.CancelScope, None]] = {}
         self._count = 0
-        self._lines: Counter[str] = Counter()
-        self._lines_since = -math.inf
-        self._unlogged = 0
+        self._refusals = RefusalLog(loggers.transport)
 
     async def run(self, shake: Callable[[], Awaitable[None]], remote: str) -> None:
         """Run one handshake, which closes its connection if it raises or is cancelled."""
@@ -76,15 +69,6 @@ class Handshakes:
         return True
 
     def _log(self, remote: str, reason: str) -> None:
-        now = anyio.current_time()
-        if now >= self._lines_since + LINES_S:
-            self._lines.clear()
-            self._lines_since = now
-        if self._lines[reason] >= LINES_PER_REASON_MAX or self._lines.total() >= LINES_MAX:
-            self._unlogged += 1
-            return
-        self._lines[reason] += 1
-        more = f" ({self._unlogged} earlier refusals were not logged)" if self._unlogged else ""
-        self._unlogged = 0
         level = logging.INFO if reason == CUT_SHORT else logging.WARNING  # as a health check does
-        logger.log(level, "refused %s at %s: %s%s", remote, self._address, reason, more)
+        what = f"refused {remote} at {self._address}"
+        self._refusals.add(what, reason, anyio.current_time(), level)

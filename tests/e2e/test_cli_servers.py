@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 import time
+import tomllib
 from collections.abc import Callable, Iterator
 from importlib import import_module
 from pathlib import Path
@@ -21,6 +22,8 @@ import pytest
 import folkmoot
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.processes import free_ports, plan, write_layout
+from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.transport.refusal_log import LINES_MAX
 
 pytestmark = pytest.mark.e2e
 
@@ -254,6 +257,49 @@ def test_a_server_stops_gracefully_on_a_signal(tmp_path: Path, number: signal.Si
     assert process.returncode == 0
     assert f"{number.name}: stopping" in log
     assert log.splitlines()[-1].endswith("stopped")
+
+
+def test_a_second_signal_stops_a_server_at_once_and_is_logged(tmp_path: Path) -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    with server(layout(tmp_path)) as process:
+        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
+            process.send_signal(number)
+        _, log = process.communicate(timeout=30)
+    assert "again: stopping at once" in log
+
+
+def knock(config: Path, role: str) -> None:
+    """Say HELLO at the members' port, and wait for the refusal."""
+    (member,) = tomllib.loads(config.read_text())["members"]
+    host, _, port = member["peer_address"].rpartition(":")
+    with socket.create_connection((host, int(port)), timeout=10) as stranger:
+        stranger.sendall(encode(FrameType.HELLO, PROTOCOL_VERSION, role, b"", 0, ""))
+        assert stranger.recv(100)
+
+
+def test_a_server_goes_on_while_nobody_reads_its_log(tmp_path: Path) -> None:
+    config = layout(tmp_path)
+    with server(config) as process:
+        pipe = os.open(f"/proc/{process.pid}/fd/2", os.O_WRONLY | os.O_NONBLOCK)
+        with contextlib.suppress(BlockingIOError), open(pipe, "wb", buffering=0):
+            while os.write(pipe, b"\n"):
+                pass
+        for role in ("one", "another"):
+            knock(config, role)
+        process.terminate()
+        assert process.wait(30) == 0
+
+
+def test_strangers_cannot_flood_the_log(tmp_path: Path) -> None:
+    config = layout(tmp_path)
+    with server(config) as process:
+        for number in range(2 * LINES_MAX):
+            knock(config, f"{number}{'x' * 10_000}")
+        process.terminate()
+        _, log = process.communicate(timeout=30)
+    assert log.count("closing the link from") == LINES_MAX
+    assert len(log) < 50_000
 
 
 def test_two_servers_cannot_have_one_directory(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """The driver for OpenStack's tooz passes tooz's own tests."""
 
 import importlib.util
+import itertools
 import os
 import re
 import subprocess
@@ -136,6 +137,29 @@ def test_a_signal_may_release_while_its_thread_asks(
     monkeypatch.setattr(folkmoot.sync.Grant, "held", property(interrupted))
     threading.Thread(target=lock.is_still_owner, daemon=True).start()
     assert released.wait(10)
+
+
+@pytest.mark.parametrize(("call", "at_look"), [("acquire", 1), ("acquire", 2), ("release", 1)])
+def test_a_signal_may_release_in_the_middle_of_a_call(
+    behind: folkmoot.sync.ReadWriteLock, monkeypatch: pytest.MonkeyPatch, call: str, at_look: int
+) -> None:
+    """Reproduces an `acquire` that held nothing, and a `release` that raised ValueError."""
+    lock, looks = Lock(b"x", behind), itertools.count(1)
+
+    def interrupted(_: object) -> bool:
+        if next(looks) == at_look:
+            monkeypatch.undo()
+            assert lock.release()
+        return True  # as it was a moment ago
+
+    assert lock.acquire(shared=True)
+    monkeypatch.setattr(folkmoot.sync.Grant, "held", property(interrupted))
+    if call == "acquire":
+        assert lock.acquire(shared=True)
+        assert lock.acquired
+        assert lock.release()
+    assert not lock.release()
+    assert not behind.describe().holders
 
 
 def test_a_thread_that_has_lost_it_does_not_release_that_of_the_next(

@@ -35,8 +35,7 @@ from folkmoot.transport.address import origin_of
 from folkmoot.transport.credentials import NODE
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Receiver
-
-log = loggers.server
+from folkmoot.transport.refusal_log import RefusalLog
 
 STRANGERS_MAX = 32
 """Connections to the members' address that have not said who they are; the oldest gives way."""
@@ -167,6 +166,7 @@ class IncomingLinks:
         """Members that have left, and are still connected -> since when."""
         self._refusals: dict[str, Reminder] = {}
         """Why members were refused -> when it is logged again, and the interval after that."""
+        self._log = RefusalLog(loggers.server)
 
     def accept_client(self, link: Link) -> Receiver:
         """Let a client in, or refuse it with the reason."""
@@ -216,7 +216,8 @@ class IncomingLinks:
         self._newcomers.append(member)
         if link.identity is not None and not link.identity.startswith(NODE):
             if self._is_news(link.identity, member.since):
-                log.warning("%s came as %s to the members' address", link.remote, link.identity)
+                why = f"it came as {link.identity} to the members' address"
+                self._log.add(f"closing the link from {link.remote}", why, member.since)
             link.close("this address is for members, and the certificate is a client's")
         if len(self.strangers) > STRANGERS_MAX:
             oldest, _ = self.strangers.popitem(last=False)
@@ -293,7 +294,7 @@ class IncomingLinks:
 
     def _refuse_member(self, member: _MemberLink, error: FolkmootError, now: float) -> None:
         if self._is_news(str(error), now):
-            log.warning("closing the link from %s: %s", member.link.remote, error)
+            self._log.add(f"closing the link from {member.link.remote}", str(error), now)
         member.link.send(refusal(error))
         member.link.close(str(error))
 
