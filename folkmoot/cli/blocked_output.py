@@ -57,7 +57,10 @@ class _Aside(io.TextIOBase):
             data = "".join(filter(None, texts)).encode(errors="backslashreplace")
             with suppress(OSError):
                 while data:
-                    data = data[os.write(2, data) :]
+                    try:
+                        data = data[os.write(2, data) :]
+                    except BlockingIOError:  # whoever made the pipe has made it so
+                        select.select([], [2], [])
 
 
 @contextmanager

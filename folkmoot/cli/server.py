@@ -133,29 +133,25 @@ def server(
 
     SIGTERM and Ctrl-C stop it gracefully: it hands leadership over, finishes and flushes.
     """
+    import anyio
+
+    from folkmoot.cli.blocked_output import stderr_aside
+    from folkmoot.cli.report import report
+    from folkmoot.transport.descriptors import raise_limit
+
     config = server_config(options, **given)
     kinds = [load_machine(text) for text in machines]
     start_logging(log_level)
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
-
-    import anyio
-
-    from folkmoot.cli.blocked_output import stderr_aside
-    from folkmoot.transport.descriptors import raise_limit
-
     raise_limit()
     # A log collector that stalls must not stop the server. A terminal is needed itself, for bars.
     with nullcontext(sys.stderr.flush) if sys.stderr.isatty() else stderr_aside() as flush_log:
-        return anyio.run(
-            serve,
-            config,
-            kinds,
-            options.config,
-            flush_log,
-            backend="asyncio",
-            backend_options={"use_uvloop": has_uvloop()},
-        )
+        arguments = config, kinds, options.config, flush_log
+        try:
+            return anyio.run(serve, *arguments, backend_options={"use_uvloop": has_uvloop()})
+        except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
+            return report(error, as_json=options.json, debug=options.debug)
 
 
 def server_config(
@@ -270,8 +266,14 @@ class _ErrorOutput:
 
 def start_logging(level: str) -> None:
     """Log plain lines to standard error."""
+    stream = cast("TextIO", _ErrorOutput())
+    # The module of a machine may have made handlers, which would keep standard error as it was.
+    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+        for handler in getattr(logger, "handlers", ()):
+            if type(handler) is logging.StreamHandler and handler.stream is sys.stderr:
+                handler.setStream(stream)
     logging.basicConfig(
-        stream=cast("TextIO", _ErrorOutput()),
+        stream=stream,
         level=level.upper(),
         format="%(asctime)s %(levelname)-7s %(message)s",
     )

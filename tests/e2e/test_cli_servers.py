@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import resource
 import shutil
 import signal
 import socket
@@ -235,9 +236,9 @@ def layout(directory: Path, nodes: int = 1) -> Path:
 
 
 @contextlib.contextmanager
-def server(config: Path) -> Iterator[subprocess.Popen[str]]:
+def server(config: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     process = subprocess.Popen(
-        [*PROGRAM, "server", "--config", str(config)], stderr=subprocess.PIPE, text=True
+        [*PROGRAM, "server", "--config", str(config), *arguments], stderr=subprocess.PIPE, text=True
     )
     try:
         assert process.stderr is not None
@@ -278,17 +279,62 @@ def knock(config: Path, role: str) -> None:
         assert stranger.recv(100)
 
 
-def test_a_server_goes_on_while_nobody_reads_its_log(tmp_path: Path) -> None:
+def with_machine(folder: Path, monkeypatch: pytest.MonkeyPatch, at_import: str) -> str:
+    """Return the option for a machine whose module runs this line."""
+    (folder / "app.py").write_text(
+        f"import logging, os\n{at_import}\n"
+        "from folkmoot.primitives.counter_machine import CounterMachine\n"
+        "class Mine(CounterMachine): type_name = 'app.mine'\n"
+    )
+    monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
+    return "--machine=app:Mine"
+
+
+def fill_stderr(process: subprocess.Popen[str]) -> None:
+    pipe = os.open(f"/proc/{process.pid}/fd/2", os.O_WRONLY | os.O_NONBLOCK)
+    with contextlib.suppress(BlockingIOError), open(pipe, "wb", buffering=0):
+        while os.write(pipe, b"\n"):
+            pass
+
+
+@pytest.mark.parametrize(
+    "at_import",
+    ["", "import faulthandler; faulthandler.enable(); logging.basicConfig(level=logging.INFO)"],
+    ids=["plain", "a machine's module sets up logging"],
+)
+def test_a_server_goes_on_while_nobody_reads_its_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_import: str
+) -> None:
     config = layout(tmp_path)
-    with server(config) as process:
-        pipe = os.open(f"/proc/{process.pid}/fd/2", os.O_WRONLY | os.O_NONBLOCK)
-        with contextlib.suppress(BlockingIOError), open(pipe, "wb", buffering=0):
-            while os.write(pipe, b"\n"):
-                pass
+    with server(config, with_machine(tmp_path, monkeypatch, at_import)) as process:
+        fill_stderr(process)
         for role in ("one", "another"):
             knock(config, role)
         process.terminate()
         assert process.wait(30) == 0
+
+
+def test_a_server_that_fails_exits_while_nobody_reads_its_log(tmp_path: Path) -> None:
+    config = layout(tmp_path)
+    with server(config) as process:
+        fill_stderr(process)
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (1, 1))
+        run("set", "map", "key", "value", f"--config={config}", "--timeout=3")
+        assert process.wait(30) == ExitCode.STORAGE
+
+
+def test_lines_wait_for_a_pipe_that_does_not_block(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = layout(tmp_path)
+    with server(
+        config, with_machine(tmp_path, monkeypatch, "os.set_blocking(2, False)")
+    ) as process:
+        fill_stderr(process)
+        for role in ("one", "another"):
+            knock(config, role)
+        process.terminate()
+        assert "role 'one'" in process.communicate(timeout=30)[1]
 
 
 def test_strangers_cannot_flood_the_log(tmp_path: Path) -> None:
