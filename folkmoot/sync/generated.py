@@ -1060,7 +1060,7 @@ class Latch(Proxy[_latch.Latch]):
         self._run(lambda: self._async.wait(timeout=timeout))
 
     def count(self, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the rest; None while nobody has said how much there is in all."""
+        """Return the rest; None if this latch has no `count`, and nobody has said one yet."""
         return self._run(lambda: self._async.count(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
