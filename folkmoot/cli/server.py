@@ -383,6 +383,7 @@ async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
             async for number in signals:
                 if stopping:
                     log.warning("%s again: stopping at once", signal.Signals(number).name)
+                    logging.shutdown()
                     flush_log()
                     os._exit(128 + number)
                 stopping = True

@@ -260,14 +260,23 @@ def test_a_server_stops_gracefully_on_a_signal(tmp_path: Path, number: signal.Si
     assert log.splitlines()[-1].endswith("stopped")
 
 
-def test_a_second_signal_stops_a_server_at_once_and_is_logged(tmp_path: Path) -> None:
+def test_a_second_signal_stops_a_server_at_once_and_is_logged(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
-    with server(layout(tmp_path)) as process:
+    buffering = (
+        "from logging.handlers import MemoryHandler as M; logging.getLogger('folkmoot.server')"
+        f".addHandler(M(999, target=logging.FileHandler({str(tmp_path / 'own.log')!r})))"
+    )
+    slow = "import time; os.write = lambda n, b, w=os.write: n == 2 and time.sleep(0.1) or w(n, b)"
+    machine = with_machine(tmp_path, monkeypatch, f"{buffering}; {slow}")
+    with server(layout(tmp_path), machine) as process:
         until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
         for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
             process.send_signal(number)
         _, log = process.communicate(timeout=30)
     assert "again: stopping at once" in log
+    assert "again: stopping at once" in (tmp_path / "own.log").read_text()
 
 
 def knock(config: Path, role: str) -> None:
