@@ -118,8 +118,12 @@ class Run:
                 return
         for audit in dict.fromkeys(USES[name].audit for name in self.plan.steps):
             if audit is not None:
-                await audit(Turn(world, self.operator))
+                await audit(Turn(world, await self._inspector()))
         await audit_once(Turn(world, self.operator))
+
+    async def _inspector(self) -> User:
+        """Return who makes a check. Under low limits, the operator may have too much open."""
+        return await self._start(ROOMY) if self.plan.low_limits else self.operator
 
     async def _start(self, outbox_max: int) -> User:
         started: asyncio.Future[User] = asyncio.get_running_loop().create_future()
@@ -347,20 +351,21 @@ class Run:
     async def _rest(self) -> None:
         """All tasks have ended: soon no session owns anything, and no client waits for anything."""
         pause_s, ends_at = 0.02, self.simulation.time + REST_S
-        while left := await self._left_over():
+        inspector = await self._inspector()
+        while left := await self._left_over(inspector):
             if self.simulation.time > ends_at:
                 self.world.demand(False, f"left over: {left}")
                 return
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, 1.0)
 
-    async def _left_over(self) -> list[object]:
+    async def _left_over(self, inspector: User) -> list[object]:
         left: list[object] = []
         try:
             for tidy in filter(None, (USES[name].tidy for name in self.plan.steps)):
-                await tidy(Turn(self.world, self.operator))
-            await self.operator.cluster.value("now").set(0)  # so its server is not behind
-            for session in await self.operator.cluster.client.admin("owners", 0, "", 50):
+                await tidy(Turn(self.world, inspector))
+            await inspector.cluster.value("now").set(0)  # so its server is not behind
+            for session in await inspector.cluster.client.admin("owners", 0, "", 50):
                 left += [(session["name"], one) for one in session["owns"]]
         except (folkmoot.OutcomeUnknown, folkmoot.SessionEnded, folkmoot.ResourceDeleted) as error:
             left.append(error)

@@ -499,7 +499,7 @@ async def consume_exactly_once(turn: Turn) -> None:
 async def audit_exactly_once(turn: Turn) -> None:
     if not turn.plan.has("delete"):
         proxy, done = turn.proxy("topic"), dict(await turn.proxy("counter_map").items())
-        rest = await _revisions(proxy.cursor("once", since=0, auto_ack=False))
+        rest = await _rest_of(turn, "once")
         wanted = {
             str(one): 1 for one in await _revisions(proxy.subscribe(since=0)) if one not in rest
         }
@@ -512,7 +512,7 @@ async def audit_topic(turn: Turn) -> None:
     if turn.plan.has("delete"):
         return
     proxy, noted = turn.proxy("topic"), turn.world.noted
-    whole, rest = [await _revisions(one) for one in (proxy.subscribe(since=0), _cursor(proxy))]
+    whole, rest = await _revisions(proxy.subscribe(since=0)), await _rest_of(turn, "c")
     turn.demand(set(noted["published"]) <= set(whole), "messages were lost")
     for since, seen in noted["read"]:
         wanted = [revision for revision in whole if revision > since][: len(seen)]
@@ -523,6 +523,17 @@ async def audit_topic(turn: Turn) -> None:
 
 def _cursor(topic: folkmoot.Topic[int]) -> Any:
     return topic.cursor("c", since=0, auto_ack=False)
+
+
+async def _rest_of(turn: Turn, cursor: str) -> list[int]:
+    """Return what a cursor has not acknowledged: everything, if there was never room for it."""
+    topic = turn.proxy("topic")
+    try:
+        return await _revisions(topic.cursor(cursor, since=0, auto_ack=False))
+    except folkmoot.LimitExceeded as error:
+        if not (turn.plan.low_limits and "cursors: delete one" in str(error)):
+            raise
+        return await _revisions(topic.subscribe(since=0))
 
 
 async def _revisions(reader: Any) -> list[int]:
