@@ -21,6 +21,9 @@ RUN := $(VENV)/.run
 SITE := $(VENV)/.site
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
+# Many container images set this. Each process that a test starts would compile the package anew.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
 .PHONY: bugs programs inputs mutants load evidence dist-check
