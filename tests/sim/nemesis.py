@@ -58,7 +58,9 @@ class Nemesis:
         self.rng = SeekableRandom(rng)
         self.struck: list[Fault] = []
         self._acts = faults_of(world.options)
-        self._rate = sum(rate for rate, _ in self._acts)
+        self._rate = 0.0
+        for rate, _ in self._acts:  # not `sum`, which rounds otherwise from Python 3.12 on
+            self._rate += rate
         self.is_over = False
 
     def start(self) -> None:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import builtins
 import os
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterable
+from typing import Any
 
 import pytest
 
@@ -71,6 +74,21 @@ def test_a_seed_gives_the_same_trace_whatever_strings_hash_to() -> None:
         digests.append(done.stdout)
     assert digests[0] == digests[1] == digests[2]
     assert len(digests[0]) == 2 * 65
+
+
+@pytest.mark.parametrize("seed", [3, 17, 66, 141])
+def test_a_seed_gives_the_same_trace_however_sum_rounds(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """From Python 3.12 on, `sum` of floats gives other last digits."""
+    usual_sum, usual = sum, clean(Options.draw(seed), None)
+
+    def other_sum(values: Iterable[Any], start: Any = 0) -> Any:
+        total = usual_sum(values, start)
+        return total * (1 + 1e-12) if isinstance(total, float) else total
+
+    monkeypatch.setattr(builtins, "sum", other_sum)
+    assert simulate(Options.draw(seed)).digest == usual.digest
 
 
 def test_swarms_differ() -> None:
