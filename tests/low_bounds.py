@@ -99,7 +99,8 @@ def _users(place: str, name: str) -> list[ModuleType]:
     home = import_module(f"folkmoot.{place}")
     assert hasattr(home, name), f"{home.__name__} has no {name}: change tests/low_bounds.py"
     imported = re.compile(rf"^from {home.__name__} import (\([^)]*|.*)\b{name}\b", re.MULTILINE)
-    return [home, *(import_module(one) for one, text in _sources() if imported.search(text))]
+    users = [one for one, text in _sources() if name in text and imported.search(text)]
+    return [home, *map(import_module, users)]
 
 
 @functools.cache

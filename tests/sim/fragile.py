@@ -136,9 +136,8 @@ class Fragile(Machine):
 def mended(registry: Registry) -> Registry:
     """Return the machines with one that was mended; `mend` says how far."""
     machine = type("Mended", (Fragile,), {})
-    return Registry.of(
-        [machine, *(one for one in registry.machines.values() if one is not Fragile)]
-    )
+    others = {name: one for name, one in registry.machines.items() if one is not Fragile}
+    return Registry({Fragile.type_name: machine, **others})  # `of` would check them all again
 
 
 def mend(registry: Registry, reports: Reports, begins: int, faults: Iterable[int]) -> None:

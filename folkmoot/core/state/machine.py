@@ -54,7 +54,7 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, Levels
+from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, SETTING, Levels
 from folkmoot.core.state.policy import ACTIONS, ANYBODY, Action
 from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
 
@@ -349,6 +349,8 @@ class Machine:
     queries: Mapping[str, Operation] = {}
     settings: ClassVar[Mapping[str, Rule]] = {}
     """What `configuration` says, read once."""
+    folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
+    """How its commands and settings are called: each member that connects is told."""
     has_record: ClassVar[bool] = True
     """Whether something of the state is not owed to entries. Found out by `Registry`."""
 
@@ -372,6 +374,10 @@ class Machine:
         cls.settings = {
             name: rule_of(annotation).under(LimitsConfig())
             for name, annotation in cls.configuration.items()
+        }
+        cls.folkmoot_shapes = {
+            **{name: operation.shape() for name, operation in commands.items()},
+            **{SETTING + name: [1, str(rule)] for name, rule in cls.settings.items()},
         }
         cls.is_proven = vars(cls).get("is_proven", False)
         cls.can_be_tried = vars(cls).get("can_be_tried", False)

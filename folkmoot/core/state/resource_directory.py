@@ -37,7 +37,7 @@ from folkmoot.core.errors import (
     StorageFull,
 )
 from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import SETTING
+from folkmoot.core.levels import Shapes
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state.authorizer import Authorizer
@@ -490,7 +490,7 @@ class Directory(PolicyCommands):
         found = resource.commands.get(name)
         return found is not None and found.is_freeing(operation[2])
 
-    def calls(self) -> dict[str, dict[str, _Plain]]:
+    def calls(self) -> Shapes:
         """Say how the commands of each type are called here, the directory's own among them."""
         return shapes_of(self.types.machines)
 
@@ -806,11 +806,7 @@ def _row(resource: Resource) -> Row:
     return row if fault is None else (*row, str(fault))
 
 
-def shapes_of(machines: Mapping[str, type[Machine]]) -> dict[str, dict[str, _Plain]]:
+def shapes_of(machines: Mapping[str, type[Machine]]) -> Shapes:
     """Say how the commands of these types are called, those of the directory, and settings."""
     kinds: dict[str, type[Machine]] = {**machines, Directory.type_name: Directory}
-    return {
-        type_name: {name: command.shape() for name, command in kind.commands.items()}
-        | {SETTING + name: [1, str(rule)] for name, rule in kind.settings.items()}
-        for type_name, kind in kinds.items()
-    }
+    return {type_name: kind.folkmoot_shapes for type_name, kind in kinds.items()}

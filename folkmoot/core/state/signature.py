@@ -320,8 +320,6 @@ class Operation:
     """What `under` returned last. A server makes its state anew for each snapshot that it is sent,
     and tests do so all the time.
     """
-    said: list[Any] = attrs.field(factory=list, init=False, eq=False, repr=False)
-    """What `shape` returns, once it was asked: every member that comes is told."""
 
     def under(self, limits: LimitsConfig) -> Operation:
         """Return the operation as it is in a cluster with these limits."""
@@ -367,9 +365,7 @@ class Operation:
 
     def shape(self) -> list[Any]:
         """Return [how many arguments it needs, the types of each], to compare machines by."""
-        if not self.said:
-            self.said[:] = [self.required, *(str(rule) for _, rule in self.parameters)]
-        return [*self.said]
+        return [self.required, *(str(rule) for _, rule in self.parameters)]
 
     def fits_all(self, calls: Sequence[list[object]]) -> bool:
         """Say of many calls together that `check` takes each; False: ask it one by one.
