@@ -46,7 +46,7 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
 
     token = token_of(grant)
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()[:_ETAG_DIGITS]
-    metadata = {**more.pop("Metadata", {}), KEY: str(token)}
+    metadata = {**_lower_case(more.pop("Metadata", {})), KEY: str(token)}
     for _ in range(ATTEMPTS):
         condition: dict[str, str] = {"IfNoneMatch": "*"}
         metadata.pop(EARLIER, None)
@@ -56,6 +56,7 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
             if error.response["Error"]["Code"] not in _ABSENT:
                 raise
         else:
+            found["Metadata"] = _lower_case(found["Metadata"])
             greatest = int(found["Metadata"].get(KEY, 0))
             if token < greatest:
                 raise Fenced(f"{bucket}/{key}: token {greatest} has written it, above {token}")
@@ -79,6 +80,11 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
         else:
             return
     raise ConditionFailed(f"{bucket}/{key}: others wrote it on {ATTEMPTS} attempts")
+
+
+def _lower_case(metadata: dict[str, str]) -> dict[str, str]:
+    """They travel as HTTP headers, whose names a proxy may capitalise, and boto3 keeps that."""
+    return {name.lower(): value for name, value in metadata.items()}
 
 
 def _versions(found: dict[str, Any], token: int) -> dict[str, int]:

@@ -16,8 +16,8 @@ The table is made once, by `create_table` or a migration of your own.
 
 from __future__ import annotations
 
+import inspect
 import sys
-from collections.abc import Callable
 from types import ModuleType
 from typing import Any
 
@@ -31,27 +31,18 @@ TABLE = (
 )
 """For a migration."""
 _RAISE = (  # MySQL counts the rows that are different afterwards: so `writes` is
-    "UPDATE folkmoot_fences SET token = {token}, writes = writes + 1 "
-    "WHERE name = {name} AND token <= {token}"
+    "UPDATE folkmoot_fences SET token = {}, writes = writes + 1 WHERE name = {} AND token <= {}"
 )
 _BEGIN = (
-    "INSERT INTO folkmoot_fences (name, token, writes) SELECT {name}, {token}, 1 "
-    "WHERE NOT EXISTS (SELECT 1 FROM folkmoot_fences WHERE name = {name})"
+    "INSERT INTO folkmoot_fences (name, token, writes) SELECT {}, {}, 1 "
+    "WHERE NOT EXISTS (SELECT 1 FROM folkmoot_fences WHERE name = {})"
 )
 _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
-
-Execute = Callable[[str, str, int], int]
-"""Execute a statement with a name and a token; return the number of rows that it has changed."""
 
 
 def create_table(connection: Any) -> None:
     """Make the table of the tokens."""
-    if _is_sqlalchemy(connection):
-        from sqlalchemy import text
-
-        connection.execute(text(TABLE))
-    else:
-        connection.cursor().execute(TABLE)
+    _execute(connection, TABLE)
 
 
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
@@ -59,35 +50,79 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
 
     `grant` is what is held, or its token. Raises Fenced, and nothing of the transaction may be
     committed then: roll it back, as `with connection:` does. Raises UsageError where there is no
-    transaction, since the row would protect nothing.
+    transaction, since the row would protect nothing, or where the driver does not say.
     """
     token = token_of(grant)
-    execute = _by_sqlalchemy(connection) if _is_sqlalchemy(connection) else _by_dbapi(connection)
-    if not execute(_RAISE, name, token) and not execute(_BEGIN, name, token):
+    update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
+    for statement in (update, insert, update):  # again: a smaller token may have just made the row
+        rows = _execute(connection, *statement)
+        if rows < 0:
+            raise _unknown_driver(connection, "how many rows a statement has changed")
+        if rows:
+            break
+    else:
         raise Fenced(f"{name!r}: a greater token than {token} has written here")
-    if not _is_in_transaction(connection):
+    if not _is_in_transaction(_unwrapped(connection)):
         raise UsageError(
             f"{name!r}: {connection!r} commits each statement by itself: fence() protects what is "
             "in one transaction with it (Django: transaction.atomic())"
         )
 
 
-def _is_in_transaction(connection: Any) -> bool:
-    """Whether what has just been executed can still be rolled back. True where nobody says."""
+def _execute(connection: Any, statement: str, *values: object) -> int:
+    """Execute a statement with a value for each `{}`; return how many rows it has changed."""
+    if inspect.iscoroutinefunction(getattr(connection, "commit", None) or connection.close):
+        raise UsageError(
+            f"{connection!r} has to be awaited: use SQLAlchemy's AsyncSession, as in "
+            "`await session.run_sync(sql.fence, name, held)`"
+        )
     if _is_sqlalchemy(connection):
-        pooled = connection.connection
-        pooled = pooled().connection if callable(pooled) else pooled  # a Session; a Connection
-        return _is_in_transaction(pooled.dbapi_connection)
+        from sqlalchemy import text
+
+        # A name for each place: PostgreSQL would deduce two types for one that is used twice.
+        named = {f"value{place}": value for place, value in enumerate(values)}
+        statement = statement.format(*(f":{name}" for name in named))
+        return int(connection.execute(text(statement), named).rowcount)
+    styles = (getattr(module, "paramstyle", None) for module in _libraries(connection))
+    mark = _MARKS.get(next(filter(None, styles), "format"))  # Django's say nothing
+    if mark is None:
+        raise UsageError(f"{connection!r} is not known here: use it through SQLAlchemy")
+    cursor = connection.cursor()
+    cursor.execute(statement.replace("{}", mark), values)
+    return int(cursor.rowcount)
+
+
+def _unwrapped(connection: Any) -> Any:
+    """Return the driver's own connection behind one of SQLAlchemy."""
+    if not _is_sqlalchemy(connection):
+        return connection
+    pooled = connection.connection
+    pooled = pooled().connection if callable(pooled) else pooled  # a Session; a Connection
+    return pooled.driver_connection
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    """Whether what has just been executed can still be rolled back."""
     if hasattr(connection, "in_atomic_block"):  # Django
         return bool(connection.in_atomic_block or not connection.get_autocommit())
-    if hasattr(connection, "in_transaction"):  # sqlite3
+    if hasattr(connection, "in_transaction"):  # sqlite3, aiosqlite, MySQL Connector
         return bool(connection.in_transaction)
-    if hasattr(connection, "get_transaction_status"):  # psycopg2
-        return bool(connection.get_transaction_status())
-    if hasattr(getattr(connection, "info", None), "transaction_status"):  # psycopg
+    if hasattr(connection, "is_in_transaction"):  # asyncpg
+        return bool(connection.is_in_transaction())
+    if hasattr(getattr(connection, "info", None), "transaction_status"):  # psycopg, psycopg2
         return bool(connection.info.transaction_status)
-    autocommit = getattr(connection, "get_autocommit", lambda: False)  # MySQL
-    return not autocommit()
+    if hasattr(connection, "get_autocommit"):  # PyMySQL, mysqlclient, aiomysql
+        return not connection.get_autocommit()
+    if isinstance(getattr(connection, "autocommit", None), int):  # PEP 249; pg8000
+        return not connection.autocommit
+    raise _unknown_driver(connection, "whether it is in a transaction")
+
+
+def _unknown_driver(connection: Any, what: str) -> UsageError:
+    return UsageError(
+        f"{connection!r} does not say {what}, so fence() might protect nothing: give it the "
+        "connection of a driver that docs/fencing.md lists"
+    )
 
 
 def _is_sqlalchemy(connection: Any) -> bool:
@@ -97,32 +132,3 @@ def _is_sqlalchemy(connection: Any) -> bool:
 def _libraries(connection: Any) -> list[ModuleType]:
     """Return where its class comes from, and those that this one is derived from."""
     return [sys.modules[kind.__module__.partition(".")[0]] for kind in type(connection).__mro__]
-
-
-def _by_sqlalchemy(connection: Any) -> Execute:
-    from sqlalchemy import text
-
-    def execute(statement: str, name: str, token: int) -> int:
-        found = connection.execute(
-            text(statement.format(name=":name", token=":token")),  # noqa: S106 - a place in SQL
-            {"name": name, "token": token},
-        )
-        return int(found.rowcount)
-
-    return execute
-
-
-def _by_dbapi(connection: Any) -> Execute:
-    styles = (getattr(module, "paramstyle", None) for module in _libraries(connection))
-    mark = _MARKS.get(next(filter(None, styles), "format"))  # Django's say nothing
-    if mark is None:
-        raise UsageError(f"{connection!r} is not known here: use it through SQLAlchemy")
-
-    def execute(statement: str, name: str, token: int) -> int:
-        cursor = connection.cursor()
-        wanted = {"name": name, "token": token}
-        order = [part.partition("}")[0] for part in statement.split("{")[1:]]
-        cursor.execute(statement.format(name=mark, token=mark), tuple(wanted[one] for one in order))
-        return int(cursor.rowcount)
-
-    return execute

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -98,6 +99,16 @@ def test_the_same_holder_writes_twice_where_only_changed_rows_count() -> None:
     with pytest.raises(folkmoot.Fenced):
         sql.fence(connection, "a", 5)
     connection.close()
+
+
+def test_a_driver_that_does_not_say_what_it_has_done_is_refused() -> None:
+    cursor = SimpleNamespace(execute=lambda *_: None, rowcount=1)
+    connection = SimpleNamespace(cursor=lambda: cursor, commit=lambda: None)
+    with pytest.raises(folkmoot.UsageError, match="whether it is in a transaction"):
+        sql.fence(connection, "a", 5)
+    connection.autocommit, cursor.rowcount = False, -1
+    with pytest.raises(folkmoot.UsageError, match="how many rows"):
+        sql.fence(connection, "a", 5)
 
 
 class OwnSession(Session):
@@ -234,16 +245,22 @@ def test_the_fork_of_a_writer_that_dies_does_not_keep_a_file_locked(tmp_path: Pa
 # S3
 
 
-@pytest.fixture
-def bucket(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+@pytest.fixture(params=[str.lower, str.title], ids=["directly", "behind a proxy"])
+def bucket(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Reproduces stale tokens that passed where a proxy had capitalised the headers."""
     import boto3
     import moto
+
+    def respell(parsed: dict[str, Any], **_: object) -> None:
+        found = parsed.get("Metadata", {})
+        parsed["Metadata"] = {request.param(name): value for name, value in found.items()}
 
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "testing")
     with moto.mock_aws():
         client = boto3.client("s3", region_name="us-east-1")
         client.create_bucket(Bucket="bucket")
+        client.meta.events.register("after-call.s3.HeadObject", respell)
         yield client
 
 
@@ -255,6 +272,13 @@ def test_an_object_is_replaced_by_rising_tokens_only(bucket: Any) -> None:
         s3.put(bucket, "bucket", "report", b"old", Held(3))
     found = bucket.get_object(Bucket="bucket", Key="report")
     assert (found["Body"].read(), found["Metadata"]["by"]) == (b"two", "me")
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_metadata_that_is_passed_on_does_not_bring_its_old_token(bucket: Any) -> None:
+    s3.put(bucket, "bucket", "report", b"one", 9, Metadata={s3.KEY: "3", s3.KEY.title(): "3"})
+    with pytest.raises(folkmoot.Fenced):
+        s3.put(bucket, "bucket", "report", b"old", 4)
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

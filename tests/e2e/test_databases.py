@@ -1,0 +1,203 @@
+"""Fencing on real PostgreSQL, MariaDB and SQLite, by each of their common drivers.
+
+Reproduces fences that worked with sqlite3 only: others failed, or let a stale holder write.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from sqlalchemy import URL, NullPool, create_engine, event, make_url, text
+from sqlalchemy.exc import OperationalError
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+import folkmoot
+from folkmoot.cli.processes import free_ports
+from folkmoot.integrations import sql
+
+pytestmark = pytest.mark.e2e
+
+DRIVERS = (
+    *("postgresql+psycopg", "postgresql+psycopg2", "postgresql+pg8000"),
+    *("mysql+pymysql", "sqlite+pysqlite"),
+)
+ASYNC_DRIVERS = (
+    *("postgresql+psycopg", "postgresql+asyncpg"),
+    *("mysql+aiomysql", "sqlite+aiosqlite"),
+)
+Work = Callable[[Any], object]
+Transact = Callable[..., None]
+"""Do some work in a transaction at a URL, and commit. Keywords are those of `create_engine`."""
+
+
+def program(name: str) -> str:
+    folders = [*os.get_exec_path(), "/usr/sbin", *Path("/usr/lib/postgresql").glob("*/bin")]
+    found = shutil.which(name, path=os.pathsep.join(map(str, folders)))
+    return found or pytest.skip(f"{name} is not installed: apt install postgresql mariadb-server")
+
+
+@contextmanager
+def serving(url: str, prepare: str, serve: str) -> Iterator[URL]:
+    """Run a server, by two command lines in which `{data}` and `{port}` are filled in."""
+    user = "nobody" if os.geteuid() == 0 else None  # they refuse to run as root
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+        where = {"data": f"{folder}/data", "port": free_ports(1)[0]}
+        lines = [line.format_map(where).split() for line in (prepare, serve)]
+        first, second = ([program(name), *arguments] for name, *arguments in lines)
+        subprocess.run(first, user=user, cwd=folder, check=True)
+        with subprocess.Popen(second, user=user, cwd=folder) as server:
+            try:
+                found = make_url(url.format_map(where))
+                while not answers(found):
+                    assert server.poll() is None, "the server has ended"
+                    time.sleep(0.1)
+                yield found
+            finally:
+                server.terminate()
+
+
+def answers(url: URL) -> bool:
+    try:
+        by_connection(url, lambda _: None)
+    except OperationalError:
+        return False
+    return True
+
+
+@pytest.fixture(scope="module")
+def postgresql() -> Iterator[URL]:
+    with serving(
+        "postgresql+psycopg://me@127.0.0.1:{port}/postgres",
+        "initdb --no-sync --auth=trust --username=me --encoding=UTF8 --no-locale {data}",
+        "postgres -F -D {data} -k {data} -h 127.0.0.1 -p {port}",
+    ) as url:
+        yield url
+
+
+@pytest.fixture(scope="module")
+def mysql() -> Iterator[URL]:
+    with serving(
+        "mysql+pymysql://me@127.0.0.1:{port}/test",
+        "mariadb-install-db --no-defaults --force --datadir={data}",
+        "mariadbd --no-defaults --datadir={data} --socket={data}/socket --skip-grant-tables "
+        "--bind-address=127.0.0.1 --port={port}",
+    ) as url:
+        yield url
+
+
+@pytest.fixture
+def sqlite(tmp_path: Path) -> URL:
+    return make_url(f"sqlite:///{tmp_path}/db")
+
+
+@pytest.fixture
+def url(driver: str, request: pytest.FixtureRequest) -> URL:
+    """Where this driver finds a database without the table."""
+    found: URL = request.getfixturevalue(driver.partition("+")[0])
+    by_connection(found, lambda one: one.execute(text("DROP TABLE IF EXISTS folkmoot_fences")))
+    return found.set(drivername=driver)
+
+
+def by_connection(url: URL, work: Work, **options: Any) -> None:
+    with create_engine(url, poolclass=NullPool, **options).begin() as connection:
+        work(connection)
+
+
+def by_session(url: URL, work: Work, **options: Any) -> None:
+    with Session(create_engine(url, poolclass=NullPool, **options)) as session, session.begin():
+        work(session)
+
+
+def by_dbapi(url: URL, work: Work, **options: Any) -> None:
+    with closing(create_engine(url, poolclass=NullPool, **options).raw_connection()) as pooled:
+        work(pooled.dbapi_connection)
+        pooled.commit()
+
+
+def by_async_session(url: URL, work: Work, **options: Any) -> None:
+    async def main() -> None:
+        engine = create_async_engine(url, poolclass=NullPool, **options)
+        async with AsyncSession(engine) as session, session.begin():
+            await session.run_sync(work)
+
+    asyncio.run(main())
+
+
+def fencing(token: int, name: str = "account") -> Work:
+    return lambda connection: sql.fence(connection, name, 2**40 + token)
+
+
+each_way = pytest.mark.parametrize(
+    ("driver", "transact"),
+    [(one, way) for one in DRIVERS for way in (by_connection, by_session, by_dbapi)]
+    + [(one, by_async_session) for one in ASYNC_DRIVERS],
+)
+
+
+@each_way
+def test_only_rising_tokens_pass(url: URL, transact: Transact) -> None:
+    for work in (sql.create_table, fencing(5), fencing(5), fencing(9), fencing(1, "another")):
+        transact(url, work)
+    with pytest.raises(folkmoot.Fenced):
+        transact(url, fencing(5))
+
+
+@each_way
+def test_autocommit_is_refused(url: URL, transact: Transact) -> None:
+    transact(url, sql.create_table)
+    with pytest.raises(folkmoot.UsageError, match="commits each statement by itself"):
+        transact(url, fencing(5), isolation_level="AUTOCOMMIT")
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_the_next_holder_waits_for_a_transaction_that_has_fenced(url: URL) -> None:
+    for work in (sql.create_table, fencing(4)):
+        by_connection(url, work)
+    with ThreadPoolExecutor() as pool, create_engine(url, poolclass=NullPool).begin() as old:
+        fencing(5)(old)
+        new = pool.submit(by_connection, url, fencing(9))
+        with pytest.raises(TimeoutError):
+            new.result(0.3)
+    new.result()
+
+
+@pytest.mark.parametrize("driver", ["postgresql+psycopg2"])
+def test_a_row_that_a_smaller_token_has_just_made_refuses_no_greater_one(url: URL) -> None:
+    def overtake(_: Any, statement: Any, *more: Any) -> None:
+        if str(statement).startswith("INSERT"):
+            by_connection(url, fencing(5))
+
+    by_connection(url, sql.create_table)
+    with create_engine(url, poolclass=NullPool).begin() as connection:
+        event.listen(connection, "before_execute", overtake)
+        fencing(9)(connection)
+    with pytest.raises(folkmoot.Fenced):
+        by_connection(url, fencing(5))
+
+
+def test_a_connection_that_has_to_be_awaited_is_refused(postgresql: URL) -> None:
+    """Its statements would never run, and any token pass."""
+
+    async def main() -> None:
+        address = str(postgresql.set(drivername="postgresql"))
+        async with await psycopg.AsyncConnection.connect(address) as one, one.transaction():
+            for work in (fencing(5), sql.create_table):
+                with pytest.raises(folkmoot.UsageError, match="run_sync"):
+                    work(one)
+
+    asyncio.run(main())
