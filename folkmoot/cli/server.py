@@ -13,7 +13,7 @@ import re
 import signal
 import sys
 import threading
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TextIO, cast
 
 import attrs
@@ -140,13 +140,12 @@ def server(
     from folkmoot.transport.descriptors import raise_limit
 
     config = server_config(options, **given)
-    kinds = [load_machine(text) for text in machines]
-    start_logging(log_level)
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
     raise_limit()
-    # A log collector that stalls must not stop the server. A terminal is needed itself, for bars.
-    with nullcontext(sys.stderr.flush) if sys.stderr.isatty() else stderr_aside() as flush_log:
+    with stderr_aside() as flush_log:  # a log collector that stalls must not stop the server
+        kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
+        start_logging(log_level)
         arguments = config, kinds, options.config, flush_log
         try:
             return anyio.run(serve, *arguments, backend_options={"use_uvloop": has_uvloop()})
@@ -266,14 +265,8 @@ class _ErrorOutput:
 
 def start_logging(level: str) -> None:
     """Log plain lines to standard error."""
-    stream = cast("TextIO", _ErrorOutput())
-    # The module of a machine may have made handlers, which would keep standard error as it was.
-    for logger in (logging.root, *logging.root.manager.loggerDict.values()):
-        for handler in getattr(logger, "handlers", ()):
-            if type(handler) is logging.StreamHandler and handler.stream is sys.stderr:
-                handler.setStream(stream)
     logging.basicConfig(
-        stream=stream,
+        stream=cast("TextIO", _ErrorOutput()),
         level=level.upper(),
         format="%(asctime)s %(levelname)-7s %(message)s",
     )
@@ -374,6 +367,7 @@ async def _draw(node: Node) -> None:
 async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
     import anyio
 
+    from folkmoot.cli.blocked_output import flush_log_handlers
     from folkmoot.cli.running import heeded
 
     to_stop = heeded((signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
@@ -383,7 +377,7 @@ async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
             async for number in signals:
                 if stopping:
                     log.warning("%s again: stopping at once", signal.Signals(number).name)
-                    logging.shutdown()
+                    flush_log_handlers()
                     flush_log()
                     os._exit(128 + number)
                 stopping = True

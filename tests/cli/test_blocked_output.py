@@ -4,14 +4,16 @@ import sys
 import threading
 from types import SimpleNamespace
 
+import click
 import pytest
 
 from folkmoot.cli import blocked_output
 from folkmoot.cli.blocked_output import WAITING_MAX, stderr_aside
 
 
+@pytest.mark.parametrize(("padding", "kept"), [(0, WAITING_MAX), (1 << 18, 4)])
 def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, padding: int, kept: int
 ) -> None:
     """A write for each line would fall behind a busy event loop, although somebody reads."""
     writes, is_stuck, may_go_on = list[bytes](), threading.Event(), threading.Event()
@@ -27,8 +29,19 @@ def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
     with stderr_aside():
         sys.stderr.write("first\n")
         assert is_stuck.wait(30)
-        for _ in range(WAITING_MAX + 5):
-            sys.stderr.write("more\n")
+        for _ in range(kept + 5):
+            sys.stderr.write(" " * padding + "more\n")
         may_go_on.set()
-    assert writes[1].count(b"more\n") == WAITING_MAX
+    assert writes[1].count(b"more\n") == kept
     assert b"5 messages were dropped" in writes[-1]
+
+
+def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture[str]) -> None:
+    """Reproduces a log that one `click.echo` ended for good."""
+    with stderr_aside():
+        kept = sys.stderr
+        click.echo("one", err=True)
+        kept.buffer.write(b"two\n")
+        kept.write("\ud800\n")
+    kept.write("at exit\n")
+    assert capfd.readouterr().err == "one\ntwo\n\\ud800\nat exit\n"

@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import sys
+import termios
 import time
 import tomllib
 from collections.abc import Callable, Iterator
@@ -308,8 +309,15 @@ def fill_stderr(process: subprocess.Popen[str]) -> None:
 
 @pytest.mark.parametrize(
     "at_import",
-    ["", "import faulthandler; faulthandler.enable(); logging.basicConfig(level=logging.INFO)"],
-    ids=["plain", "a machine's module sets up logging"],
+    [
+        "",
+        "import faulthandler; faulthandler.enable(); logging.basicConfig(level=logging.INFO)",
+        "logging.basicConfig(level='INFO', handlers=[type('H', (logging.StreamHandler,), {})()])",
+        "import queue, logging.handlers as h; q = queue.Queue(); "
+        "h.QueueListener(q, logging.StreamHandler()).start(); "
+        "logging.basicConfig(level='INFO', handlers=[h.QueueHandler(q)])",
+    ],
+    ids=["plain", "a machine's module sets up logging", "with a class", "with a thread"],
 )
 def test_a_server_goes_on_while_nobody_reads_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_import: str
@@ -321,6 +329,36 @@ def test_a_server_goes_on_while_nobody_reads_its_log(
             knock(config, role)
         process.terminate()
         assert process.wait(30) == 0
+
+
+def test_a_server_goes_on_after_ctrl_s(tmp_path: Path) -> None:
+    config, (near, far) = layout(tmp_path), os.openpty()
+    command = [*PROGRAM, "server", "--config", str(config)]
+    with open(near) as screen, open(far), subprocess.Popen(command, stderr=far) as process:
+        try:
+            until(lambda: "data in" in screen.readline())
+            termios.tcflow(far, termios.TCOOFF)
+            for role in ("one", "another"):
+                knock(config, role)
+            termios.tcflow(far, termios.TCOON)
+            until(lambda: "role 'another'" in screen.readline())
+        finally:
+            process.kill()
+
+
+def test_a_second_signal_does_not_wait_for_a_handler_that_hangs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hangs = "import threading; h = logging.Handler(); h.flush = threading.Event().wait"
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    with server(layout(tmp_path), with_machine(tmp_path, monkeypatch, hangs)) as process:
+        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
+            process.send_signal(number)
+        try:
+            assert process.wait(20) > 128
+        finally:
+            process.kill()
 
 
 def test_a_server_that_fails_exits_while_nobody_reads_its_log(tmp_path: Path) -> None:
