@@ -13,6 +13,7 @@ import contextlib
 import json
 import math
 from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
 from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
@@ -25,6 +26,8 @@ Type = Literal["text", "int", "json", "bytes"]
 """What VALUE is said to be with --type."""
 SAMPLES = 8
 """So many values are looked at."""
+JSON_DEPTH_MAX = 100
+"""Python reads deeper JSON than it can walk through to show it."""
 
 
 @attrs.frozen
@@ -84,7 +87,9 @@ class TypedValues:
         """Return a value as it is to be acted on: by this codec alone. Raises ValueError."""
         value = data if self.codec == "bytes" else _DECODERS[self.codec](data)
         if value is _NONE:
-            raise ValueError(f"it is no {self.codec}: say with --codec how it is written")
+            raise ValueError(
+                f"it is no {self.codec}, or nests too deep: say with --codec how it is written"
+            )
         return value
 
     def parse(self, data: bytes, type: Type | None) -> object:
@@ -126,10 +131,7 @@ class TypedValues:
 
     def _with_bytes(self, value: object) -> object:
         """Undo what the output does to bytes. JSON itself has none."""
-        try:
-            return _with_bytes(value) if self.codec == "msgpack" else value
-        except RecursionError:
-            raise UsageError("the value cannot be stored: it nests too deep") from None
+        return _with_bytes(value) if self.codec == "msgpack" else value
 
     def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
         """Return the value as it is where it is of one of these kinds; else _NONE."""
@@ -180,9 +182,20 @@ def _from_msgpack(data: bytes) -> object:
 
 def _from_json(data: bytes) -> object:
     try:
-        return json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
-    except (ValueError, RecursionError):
+        return _json(data)
+    except UsageError:
         return _NONE
+
+
+def _is_too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(JSON_DEPTH_MAX + 1):
+        containers = [one for one in level if isinstance(one, list | dict)]
+        if not containers:
+            return False
+        contents = (one.values() if isinstance(one, dict) else one for one in containers)
+        level = list(chain.from_iterable(contents))
+    return True
 
 
 def _refuse_constant(name: str) -> NoReturn:
@@ -254,13 +267,17 @@ def _int(data: bytes) -> int:
 
 
 def _json(data: bytes) -> object:
+    too_deep = f"the value nests too deep: JSON may have {JSON_DEPTH_MAX} levels here"
     try:
-        return json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
+        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
     except RecursionError:
-        raise UsageError("the value is no JSON that can be stored: it nests too deep") from None
+        raise UsageError(too_deep) from None
     except ValueError as error:
         quoted = "a text needs quotes in JSON: '\"like this\"'"
         raise UsageError(f"the value is no JSON: {error}; {quoted}") from None
+    if _is_too_deep(value):
+        raise UsageError(too_deep)
+    return value
 
 
 _DECODERS: dict[Codec, Callable[[bytes], object]] = {"msgpack": _from_msgpack, "json": _from_json}

@@ -199,3 +199,14 @@ def test_a_map_of_json_or_of_bytes_gets_what_its_codec_takes() -> None:
     assert documents.parse(b'{"base64": "AA=="}', "json") == {"base64": "AA=="}
     raw = TypedValues.like("", [b"hello", b"world"])
     assert [raw.parse(b"5", type_) for type_ in (None, "text", "bytes")] == [b"5", b"5", b"5"]
+
+
+@pytest.mark.parametrize("depth", [101, 600, 100_000])
+@pytest.mark.parametrize(("opens", "closes"), [(b"[", b"]"), (b'{"a":', b"}")])
+def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, closes: bytes) -> None:
+    """Reproduces one item that ended each `queue work`, and could not be listed."""
+    values, data = TypedValues("", "json"), opens * depth + b"1" + closes * depth
+    assert values.read(data) is data
+    with pytest.raises(ValueError, match="nests too deep"):
+        values.decode(data)
+    assert values.decode(opens * 100 + b"1" + closes * 100)
