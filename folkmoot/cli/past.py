@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from folkmoot.cli.progress_bar import progress
 from folkmoot.cluster import Cluster
+from folkmoot.core.batch import Batch, Kind, decode_initialize
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.server.replay import EntryFault
@@ -48,8 +49,10 @@ def state_as_of(
         try:
             for batch in replay.apply(until):
                 is_behind = until is not None and batch.first_index > until
-                now = state.journal.unix(batch.log_time)
-                if is_behind or (until_ms is not None and now > until_ms):
+                if is_behind or (until_ms is not None and _unix_ms(state, batch) > until_ms):
+                    if until_ms is not None and not state.index:
+                        begins = clock(_unix_ms(state, batch) / 1000)
+                        raise UsageError(f"the log begins later than that, with entry 1, {begins}")
                     break
                 bar.update(batch.first_index - member.store.compaction.index)
         except EntryFault as error:
@@ -57,10 +60,15 @@ def state_as_of(
                 f"{error}: `folkmoot log check` tells why, and --until {error.index - 1} shows "
                 "what was before it"
             ) from error
-    if until_ms is not None and until_ms < state.journal.unix(state.time) and state.index <= 1:
-        raise UsageError(f"the log begins later than that, with {_when(state)}")
     options.notice(f"as of {_when(state)}")
     return state
+
+
+def _unix_ms(state: Multiplexer, batch: Batch) -> int:
+    """Date the next batch. A new leader's first has the log time from before the outage."""
+    first = batch.groups[0]
+    said = decode_initialize(first)[1] if first.kind == Kind.INITIALIZE else 0
+    return said or state.journal.unix(batch.log_time)
 
 
 def _when(state: Multiplexer) -> str:

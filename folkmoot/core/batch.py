@@ -196,3 +196,8 @@ def decode_groups(data: bytes) -> list[Group]:
         groups.append(Group(kind, count, data[offset : offset + size_bytes]))
         offset += size_bytes
     return groups
+
+
+def decode_initialize(group: Group) -> tuple[int, int]:
+    """Return a new leader's node id and time of day (Unix ms); 0 for what it has not said."""
+    return int.from_bytes(group.payload[:8]), int.from_bytes(group.payload[8:])

@@ -87,6 +87,19 @@ def test_it_goes_by_time_as_well(world: Members, ask: Ask) -> None:
     assert ask("yesterday", "ls")[0] == ExitCode.USAGE
 
 
+def test_a_time_within_an_outage_ends_before_the_next_leader(world: Members, ask: Ask) -> None:
+    world.do([LOCK, "acquire", [1, None]])
+    after = datetime(2030, 1, 1, tzinfo=UTC)
+    for member in world.up:
+        member.kill()
+        member.start()
+        member.replica.raft.state.unix_ms = lambda: int(after.timestamp() * 1000)
+    world.elect()
+    world.settle()
+    for until, last in [("2029-01-01", "granted"), ("2031-01-01", "leads")]:
+        assert ask(until, "explain", "invoice/1")["happenings"][-1]["what"] == last
+
+
 def test_what_was_done_together_is_never_there_in_part(world: Members, ask: Ask) -> None:
     before = index_of(world)
     world.do([DIRECTORY, "together", [2]], [SOLD, "add", [3]], [STOCK, "set", ["pears", pack(5)]])

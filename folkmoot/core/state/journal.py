@@ -25,6 +25,7 @@ LOSS_REPORT both go through the log, to be known to all.
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -58,6 +59,8 @@ REPORTS_MAX = 8
 """Reports that are kept of one session."""
 TEXT_MAX = 200
 """Characters of what a report says in words."""
+LATELY = 0.7
+"""Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 CLOSED = "closed"
 OFFERED = "offered"
 """It had offered what it held to another one, and none came in time."""
@@ -126,22 +129,29 @@ class EndedSession:
     ended_at: int
     why: str
     """CLOSED by its client, "expired", UNREAD, OFFERED, or "restored" with the cluster."""
+    index: int = 0
+    """The entry at which it ended."""
     reports: list[LossReport] = attrs.field(factory=list)
 
     @classmethod
-    def of(cls, session: Session, time: int, why: str) -> EndedSession:
+    def of(cls, session: Session, time: int, why: str, index: int) -> EndedSession:
         """Remember a session that ends now."""
         return cls(
             *(session.id, session.secret_hash, session.client_name, session.origin),
             *(session.timeout_ms, session.last_seen, time, why),
+            index=index,
         )
 
-    def as_data(self, unix: Callable[[int], int]) -> list[Any]:
+    def times_of_day(self, unix: Callable[[int, int], int]) -> tuple[int, int]:
+        """Return when it was last seen, and when it ended. Its id is the entry that opened it."""
+        return unix(self.last_seen, self.id), unix(self.ended_at, self.index)
+
+    def as_data(self, unix: Callable[[int, int], int]) -> list[Any]:
         """Return it without the secret, and with the times of day."""
         reports = [[one.server, one.what, one.duration_ms, one.text] for one in self.reports]
         return [
             *(self.id, self.client_name, self.origin, self.timeout_ms),
-            *(unix(self.last_seen), unix(self.ended_at), self.why, reports),
+            *(*self.times_of_day(unix), self.why, reports),
         ]
 
 
@@ -194,11 +204,12 @@ class Journal:
             self._first_offset = self._leaders[0][3]
         self._leaders.append((time, index, node_id, offset))
 
-    def unix(self, time: int) -> int:
+    def unix(self, time: int, index: float = math.inf) -> int:
         """Return the time of day (ms since the epoch) at a log time, which stands still while there
-        is no leader.
+        is no leader. So the entries on both sides of an outage have the same: `index` says which.
         """
-        began = (offset for at, _, _, offset in reversed(self._leaders) if at <= time)
+        leaders = reversed(self._leaders)
+        began = (offset for at, first, _, offset in leaders if (at, first) <= (time, index))
         return time + next(began, self._first_offset)
 
     def session_ended(self, session: EndedSession) -> None:
@@ -207,6 +218,14 @@ class Journal:
         if len(self.ended) > ENDED_MAX:
             for old in [*self.ended][: ENDED_MAX // 10]:
                 del self.ended[old]
+
+    def was_lost(self, session_id: int) -> bool:
+        """Whether a session has ended against its will, even if its client had to close it."""
+        ended = self.ended.get(session_id)
+        if ended is None:
+            return False
+        last_seen, ended_at = ended.times_of_day(self.unix)
+        return ended.why != CLOSED or ended_at - last_seen >= ended.timeout_ms * LATELY
 
     def report(self, report: LossReport) -> None:
         """Add what somebody says of a session that has ended."""
@@ -224,7 +243,7 @@ class Journal:
         sessions = {happening[3] for happening in happenings}
         return {
             "since": self.unix(self._since) if self._since else 0,
-            "happenings": [(self.unix(time), *rest) for time, *rest in happenings],
+            "happenings": [(self.unix(*one[:2]), *one[1:]) for one in happenings],
             "sessions": [
                 (ended if with_origins else attrs.evolve(ended, origin="")).as_data(self.unix)
                 for session in sorted(sessions)

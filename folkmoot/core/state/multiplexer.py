@@ -29,7 +29,7 @@ from contextlib import suppress
 from typing import Any, Self
 
 from folkmoot.core.audit import Audited
-from folkmoot.core.batch import Batch, Group, Kind
+from folkmoot.core.batch import Batch, Group, Kind, decode_initialize
 from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
@@ -433,10 +433,10 @@ class Multiplexer:
 
     def _initialize(self, group: Group, index: int) -> None:
         self.sessions.floor = self.time
-        node_id, unix_ms = group.payload[:8], int.from_bytes(group.payload[8:])
+        node_id, unix_ms = decode_initialize(group)
         offset = unix_ms - self.time if unix_ms else self._unix_offset
         self.unix_offset = offset if group.payload else None
-        self.journal.leads(self.time, index, int.from_bytes(node_id), self._unix_offset)
+        self.journal.leads(self.time, index, node_id, self._unix_offset)
 
     def _open_session(self, group: Group, index: int) -> None:
         try:

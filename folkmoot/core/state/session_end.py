@@ -39,7 +39,7 @@ class SessionEnd:
             why = UNREAD if early else OFFERED if session.heir is not None else reason
         details = {"session": session.id, "client": session.client_name, "why": why}
         applied.audited.append(Audited("session ended", session.identity, details, context.index))
-        context.journal.session_ended(EndedSession.of(session, context.time, why))
+        context.journal.session_ended(EndedSession.of(session, context.time, why, context.index))
         self._changes.touch_session(session)
         left = self._sessions.remove(session, early=early)
         self._changes.touch_session(left)

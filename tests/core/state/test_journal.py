@@ -101,3 +101,16 @@ def test_where_a_client_was_can_be_left_out() -> None:
     kept.session_ended(EndedSession(7, b"", "worker", "10.0.0.7", 5000, 1000, 6000, "expired"))
     origins = [kept.explain("a", with_origins=one)["sessions"][0][2] for one in (True, False)]
     assert origins == ["10.0.0.7", ""]
+
+
+def test_the_last_entry_before_an_outage_is_dated_before_it() -> None:
+    """It has the log time of the next leader's first one."""
+    kept = Journal()
+    kept.begin(5_000, 1_000_000)
+    note(kept, "a", 8)
+    kept.leads(8_000, 9, 1, 2_000_000)
+    kept.note("a", (8_000, 10, "lost", 7, "worker", 8, 0, "", ""))
+    for index, ended_at in [(8, 1_008_000), (10, 2_008_000)]:
+        kept.session_ended(EndedSession(7, b"", "worker", "", 5000, 8_000, 8_000, "closed", index))
+        assert kept.explain("a")["sessions"][0][4:6] == [1_008_000, ended_at]
+    assert [one[0] for one in kept.explain("a")["happenings"]] == [1_008_000, 2_008_000]
