@@ -43,6 +43,8 @@ def check_files(
             history, in_log_order=not black_box, seconds=seconds or SECONDS, progress=bar.update
         )
     notes = list(history.notes)
+    if any(one.checked + one.unknown < one.calls for one in report.tallies.values()):
+        notes.append('some answers are not checked: see "What is checked" in docs/histories.md')
     if report.verdict is Verdict.VIOLATION:
         notes.append("a writer that was not recorded in these files looks like a violation, too")
     if html is not None:

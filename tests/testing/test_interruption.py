@@ -73,6 +73,7 @@ def test_all_ends_in_order(
             pytest.fail("it went on")
 
     monkeypatch.setattr(Server, "_turn", interrupted_turn)
+    monkeypatch.setattr(virtual_time, "_REPEAT_S", 30)  # real time: a busy machine needs over 1 s
     with pytest.raises(error) as caught:
         simulate(test)
     assert isinstance(caught.value.__context__, asyncio.CancelledError)

@@ -115,7 +115,8 @@ class Target:
         return pack_resource(named), pack_resource(named, fenced=True)
 
     def __repr__(self) -> str:
-        return f"<{self.type_name} {self.name!r} {self.id if self.known else 'not opened'}>"
+        known_id = f" {self.id}" if self.known else ""
+        return f"<{self.type_name} {self.name!r}{known_id}>"
 
 
 class Targets:

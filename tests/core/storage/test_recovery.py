@@ -82,6 +82,9 @@ def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id(was_installin
                 files.crash(Random(seed), survive=0.5)
             else:
                 return
+            if manifest.NAME in files.list():
+                left = manifest.load_manifest(files).identity
+                assert left.has_cluster or not left.is_founded, "a member of no cluster"
             # As a server does: it asks under a new directory id where this one is unused.
             wanted = NEWCOMER if is_unused(files) else again
             assert open_log(files, identity=wanted).identity == wanted
