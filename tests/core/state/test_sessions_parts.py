@@ -127,6 +127,16 @@ def test_a_removed_session_counts_nowhere() -> None:
     assert (table.kept.sessions, table.kept.size_bytes, table.blocked.size) == (0, 0, 0)
 
 
+def test_an_ended_session_counts_for_its_quota_until_it_has_left() -> None:
+    table, ended = SessionTable(), session(1)
+    for one in (ended, session(2)):
+        table.add(one)
+    left = table.remove(ended)
+    assert table.count_charged_to("") == 2
+    table.remove_leaving(left)
+    assert (table.count_charged_to(""), table._leaving_by_identity) == (1, {})
+
+
 def test_the_earliest_expiry_is_known_while_most_sessions_end() -> None:
     table, made = SessionTable(), [session(n, 1000 - n) for n in range(1, 101)]
     for one in made:
