@@ -1,8 +1,9 @@
-"""Targets for what people write: URLs, settings, keys, cron expressions and values."""
+"""Targets for text: URLs, settings, keys, cron expressions, values and the headers of callers."""
 
 from __future__ import annotations
 
 import os
+import re
 import tempfile
 from contextlib import suppress
 
@@ -12,6 +13,7 @@ from folkmoot import config_sources
 from folkmoot.cli.values import TypedValues
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.storage.keyring import Keyring, PublicKey
+from folkmoot.integrations import http
 from folkmoot.occurrences import Cron
 from folkmoot.primitives._values import DecodeError, Values
 from folkmoot.transport.codec import pack
@@ -98,3 +100,49 @@ def typed_value(data: bytes) -> None:
     for kind in (None, "text", "int", "json", "bytes"):
         with suppress(UsageError):
             values.doubt(data, values.parse(data, kind))
+
+
+def _headers() -> list[bytes]:
+    sent = [
+        http.headers(fence=http.CallersGrant((3, number)), revision=number)
+        for number in (7, 0, 10**18 - 1, 10**18)
+    ]
+    sent += [{}, {http.FENCE: "1:2:3", http.REVISION: "\N{SUPERSCRIPT TWO}"}]
+    return [pack([[name, text.encode("latin-1")] for name, text in one.items()]) for one in sent]
+
+
+def _received(headers: dict[str, bytes]) -> list[http.Received]:
+    """Return what an ASGI application is told, and then one of WSGI."""
+    seen = []
+
+    def app(*_: object) -> list[bytes]:
+        seen.append(http.received())
+        return []
+
+    async def async_app(*_: object) -> None:
+        app()
+
+    scope = {"headers": [(name.encode(), value) for name, value in headers.items()]}
+    list(http.asgi(async_app)(scope, None, None).__await__())  # nothing waits, so no event loop
+    environ = {
+        f"HTTP_{name.upper().replace('-', '_')}": value.decode("latin-1")
+        for name, value in headers.items()
+    }
+    http.wsgi(app)(environ, None)
+    return seen
+
+
+@target(_headers)
+def caller_headers(data: bytes) -> None:
+    """No header raises, and a fence that cannot be read is never taken for no fence."""
+    names = (http.FENCE, http.REVISION)  # servers differ on other spellings, and on repetitions
+    headers = {name: value for name, value in rows(data, str, bytes) if name in names}
+    grant = None
+    if http.FENCE in headers:
+        fence = re.fullmatch(rb"(\d{1,18}):(\d{1,18})", headers[http.FENCE])
+        grant = http.CallersGrant((int(fence[1]), int(fence[2])) if fence else (0, 0))
+    revision = re.fullmatch(rb"\d{1,18}", headers.get(http.REVISION, b""))
+    expected = http.Received(grant, int(revision[0]) if revision else 0)
+    seen = _received(headers)
+    assert seen == [expected, expected], f"{seen} in place of {expected}"
+    assert http.received() == http.NOTHING, "the headers have outlived their request"
