@@ -14,7 +14,6 @@ import attrs
 
 from folkmoot.core.client_frames import STOOD_STILL
 from folkmoot.core.printable import printable
-from folkmoot.core.state.journal import LATELY
 
 _ASKED = {
     "ttl": "it has held for as long as it wanted to",
@@ -25,6 +24,8 @@ _TAKEN = {
     "resized": "there are fewer now than it wanted",
     "deleted": "what it was for was deleted",
 }
+_LATELY = 0.7
+"""Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 _UNDATED_S = 10**8
 """A time below this is no time of day: the log of 0.1.0 counts only from its cluster's start."""
 NAMED_MAX = 60
@@ -74,7 +75,7 @@ class LostSession:
         own = next((report for report in self.reports if report.server == 0), None)
         silent_s = self.ended_at - self.last_seen
         # Who closes in order was heard of lately; who was given up closes it once he can.
-        if self.why == "closed" and own is None and silent_s < self.timeout * LATELY:
+        if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
             return "it closed its session, which gives back all that it held"
         if self.why == "unread":
             return "it did not take what the servers had to tell it, so they ended its session"

@@ -45,3 +45,12 @@ def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture
         kept.write("\ud800\n")
     kept.write("at exit\n")
     assert capfd.readouterr().err == "one\ntwo\n\\ud800\nat exit\n"
+
+
+def test_what_was_written_makes_room_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    written = threading.Semaphore(0)
+    monkeypatch.setattr(blocked_output, "_write_all", lambda _: written.release())
+    with stderr_aside():
+        for _ in range(3):
+            sys.stderr.write("x" * blocked_output.WAITING_BYTES_MAX)
+            assert written.acquire(timeout=10)

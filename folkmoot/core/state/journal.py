@@ -59,8 +59,6 @@ REPORTS_MAX = 8
 """Reports that are kept of one session."""
 TEXT_MAX = 200
 """Characters of what a report says in words."""
-LATELY = 0.7
-"""Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 CLOSED = "closed"
 OFFERED = "offered"
 """It had offered what it held to another one, and none came in time."""
@@ -142,16 +140,13 @@ class EndedSession:
             index=index,
         )
 
-    def times_of_day(self, unix: Callable[[int, int], int]) -> tuple[int, int]:
-        """Return when it was last seen, and when it ended. Its id is the entry that opened it."""
-        return unix(self.last_seen, self.id), unix(self.ended_at, self.index)
-
     def as_data(self, unix: Callable[[int, int], int]) -> list[Any]:
         """Return it without the secret, and with the times of day."""
+        last_seen = unix(self.last_seen, self.id)  # its id is the entry that opened it
         reports = [[one.server, one.what, one.duration_ms, one.text] for one in self.reports]
         return [
             *(self.id, self.client_name, self.origin, self.timeout_ms),
-            *(*self.times_of_day(unix), self.why, reports),
+            *(last_seen, unix(self.ended_at, self.index), self.why, reports),
         ]
 
 
@@ -218,14 +213,6 @@ class Journal:
         if len(self.ended) > ENDED_MAX:
             for old in [*self.ended][: ENDED_MAX // 10]:
                 del self.ended[old]
-
-    def was_lost(self, session_id: int) -> bool:
-        """Whether a session has ended against its will, even if its client had to close it."""
-        ended = self.ended.get(session_id)
-        if ended is None:
-            return False
-        last_seen, ended_at = ended.times_of_day(self.unix)
-        return ended.why != CLOSED or ended_at - last_seen >= ended.timeout_ms * LATELY
 
     def report(self, report: LossReport) -> None:
         """Add what somebody says of a session that has ended."""
