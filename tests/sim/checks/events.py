@@ -37,9 +37,10 @@ class EventsOnceInOrder(Checker):
 
     ended: set[int] = attrs.field(factory=set)
     """Sessions that have ended: they are still given their answers, but no more events."""
-    of_deleted: dict[int, set[int]] = attrs.field(factory=dict)
+    of_ended: dict[int, set[int]] = attrs.field(factory=dict)
     """Session -> positions of events whose resource was deleted since. Where the session overflows
     they are dropped without a resync: there is nothing to look at anew, and the watch ends.
+    The same where it breaks in the entry of the resync, which is taken back then.
     """
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
     """(session, resource) -> positions of its events."""
@@ -52,8 +53,9 @@ class EventsOnceInOrder(Checker):
                 for event in events:
                     resource_id, kind, payload = unpack(event)
                     positions = self._positions.setdefault((session, resource_id), [])
-                    if kind == "deleted" and self.world.options.small_limits:
-                        self.of_deleted.setdefault(session, set()).update(positions)
+                    has_ended = kind == "deleted" or (kind == "broken" and step.applied.resyncs)
+                    if has_ended and self.world.options.small_limits:
+                        self.of_ended.setdefault(session, set()).update(positions)
                     positions.append(len(stream))
                     stream.append((index, kind, payload))
                     if kind == "resync":
@@ -78,7 +80,7 @@ class EventsOnceInOrder(Checker):
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         while at < len(stream) and stream[at] != got:
             index, kind, _ = stream[at]
-            may_be_gone = index < cut_index or at in self.of_deleted.get(session, ())
+            may_be_gone = index < cut_index or at in self.of_ended.get(session, ())
             if not may_be_gone or kind in KEPT or kind == "resync":
                 break
             at += 1
