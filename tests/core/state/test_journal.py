@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from folkmoot.core.batch import Group, Kind
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.state import journal
 from folkmoot.core.state.journal import EndedSession, Journal, LossReport, decode_loss_report
 from folkmoot.transport.codec import pack
+from tests.cli.directories import small_cluster
 
 
 def note(of: Journal, name: str, index: int) -> None:
@@ -114,3 +116,13 @@ def test_the_last_entry_before_an_outage_is_dated_before_it() -> None:
         kept.session_ended(EndedSession(7, b"", "worker", "", 5000, 8_000, 8_000, "closed", index))
         assert kept.explain("a")["sessions"][0][4:6] == [1_008_000, ended_at]
     assert [one[0] for one in kept.explain("a")["happenings"]] == [1_008_000, 2_008_000]
+
+
+def test_it_is_told_the_entry_at_which_a_session_ends() -> None:
+    world = small_cluster()
+    state = world.leader.replica.multiplexer
+    before = state.index
+    for session in list(state.sessions):
+        world.propose(Group(Kind.CLOSE_SESSION, 1, pack([session.id])))
+    world.until(lambda: state.journal.ended)
+    assert all(before < one.index <= state.index for one in state.journal.ended.values())
