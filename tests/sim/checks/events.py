@@ -53,7 +53,7 @@ class EventsOnceInOrder(Checker):
                 for event in events:
                     resource_id, kind, payload = unpack(event)
                     positions = self._positions.setdefault((session, resource_id), [])
-                    has_ended = kind == "deleted" or (kind == "broken" and step.applied.resyncs)
+                    has_ended = kind == "deleted" or (kind == "broken" and _lacks_a_resync(step))
                     if has_ended and self.world.options.small_limits:
                         self.of_ended.setdefault(session, set()).update(positions)
                     positions.append(len(stream))
@@ -114,3 +114,9 @@ class EventsOnceInOrder(Checker):
                     f"session {session} of {client.name} has the event of index "
                     f"{stream[at - 1][0]} and not the answer of index {known[0]}"
                 )
+
+
+def _lacks_a_resync(step: Step) -> bool:
+    """Whether a batch has made more resyncs than its sessions are left with."""
+    left = (one for batches in step.events.values() for _, events in batches for one in events)
+    return step.applied.resyncs > sum(unpack(one)[1] == "resync" for one in left)
