@@ -27,7 +27,7 @@ _TAKEN = {
 _LATELY = 0.7
 """Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 _UNDATED_S = 10**8
-"""A time below this is no time of day: the log of 0.1.0 counts only from its cluster's start."""
+"""A time below this is no time of day: simulations and 0.1.0 count from the cluster's start."""
 NAMED_MAX = 60
 """Characters of a client's name in a sentence."""
 
@@ -178,7 +178,7 @@ class Explanation:
 def clock(time: float) -> str:
     """Return a time as people here read it."""
     if time < _UNDATED_S:
-        return "(undated, from 0.1.0)".ljust(23)
+        return f"(undated, at {time:.3f} s)".ljust(23)
     return datetime.fromtimestamp(time).astimezone().strftime("%Y-%m-%d %H:%M:%S.%f")[:-3]
 
 

@@ -28,6 +28,7 @@ SAMPLES = 8
 """So many values are looked at."""
 JSON_DEPTH_MAX = 100
 """Python reads deeper JSON than it can walk through to show it."""
+_TOO_DEEP = f"the value nests too deep: JSON may have {JSON_DEPTH_MAX} levels here"
 
 
 @attrs.frozen
@@ -60,8 +61,10 @@ class TypedValues:
         }
         if said:
             return cls(where, said, tuple(read[said]))
-        codec = max(read, key=lambda one: len(read[one]))  # the first of those that read as many
-        if found and 2 * len(read[codec]) < len(found):
+        votes = {codec: len(values) for codec, values in read.items()}
+        votes["json"] += sum(map(_is_deep_json, found))
+        codec = max(votes, key=votes.__getitem__)  # the first of those that have as many
+        if 2 * votes[codec] < len(found):
             return cls(where, "bytes", tuple(found))
         return cls(where, codec, tuple(read[codec]))
 
@@ -152,6 +155,8 @@ class TypedValues:
         return set.intersection(*map(set, objects)) if objects else set()
 
     def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
+        if _is_deep_json(data):
+            raise UsageError(_TOO_DEEP)
         fields = ", ".join(sorted(map(str, self._fields())))
         of_fields = f" with the fields {fields}" if "objects" in kinds and fields else ""
         names = [_KINDS[kind].one if self.replaced else kind for kind in sorted(kinds)]
@@ -185,6 +190,13 @@ def _from_json(data: bytes) -> object:
         return _json(data)
     except UsageError:
         return _NONE
+
+
+def _is_deep_json(data: bytes) -> bool:
+    try:
+        return _is_too_deep(json.loads(data))
+    except (ValueError, RecursionError) as error:
+        return isinstance(error, RecursionError)
 
 
 def _is_too_deep(value: object) -> bool:
@@ -267,16 +279,15 @@ def _int(data: bytes) -> int:
 
 
 def _json(data: bytes) -> object:
-    too_deep = f"the value nests too deep: JSON may have {JSON_DEPTH_MAX} levels here"
     try:
         value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
     except RecursionError:
-        raise UsageError(too_deep) from None
+        raise UsageError(_TOO_DEEP) from None
     except ValueError as error:
         quoted = "a text needs quotes in JSON: '\"like this\"'"
         raise UsageError(f"the value is no JSON: {error}; {quoted}") from None
     if _is_too_deep(value):
-        raise UsageError(too_deep)
+        raise UsageError(_TOO_DEEP)
     return value
 
 

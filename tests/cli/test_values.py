@@ -210,3 +210,11 @@ def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, clo
     with pytest.raises(ValueError, match="nests too deep"):
         values.decode(data)
     assert values.decode(opens * 100 + b"1" + closes * 100)
+
+
+@pytest.mark.parametrize("depth", [101, 100_000])
+def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> None:
+    data = b"[" * depth + b"]" * depth
+    assert TypedValues.like("", [data]).codec == "json"
+    with pytest.raises(UsageError, match="100 levels"):
+        TypedValues.like("", [b"[1]"]).parse(data, None)

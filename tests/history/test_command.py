@@ -66,3 +66,9 @@ def test_json_and_the_picture(run: Run) -> None:
     assert "<k>" not in page
     assert page.index('<tr class="fits"') < page.index('<tr class="stuck"')
     assert Path("p.html").stat().st_mode & 0o077 == 0, "it shows recorded values"
+
+
+def test_it_says_where_answers_are_not_checked(run: Run) -> None:
+    partly = told("map: good\na: set('k', 'x') -> 5\nb: read size() -> 1")
+    assert "some answers are not checked" in run(partly)[1]
+    assert "some answers are not checked" not in run(GOOD)[1]

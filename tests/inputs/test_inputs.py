@@ -24,9 +24,9 @@ def test_every_seed_is_accepted(name: str) -> None:
     """A seed that is refused would leave the fuzzer in front of the first check."""
     target = TARGETS[name]
     seeds = list(target.seeds())
+    assert seeds
     for seed in seeds:
-        target.read(seed)
-    assert target.check(seeds[0])
+        assert target.check(seed), seed
 
 
 @pytest.mark.parametrize("path", FOUND, ids=lambda path: f"{path.parent.name}/{path.stem}")

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.explanation import explanation
+from folkmoot.explanation import clock, explanation
 from folkmoot.testing import Process, Simulation, simulate
 
 Story = Callable[[Simulation, Process[None]], Awaitable[None]]
@@ -45,6 +45,11 @@ async def cut_off_for_good(simulation: Simulation, holder: Process[None]) -> Non
 async def without_a_majority(simulation: Simulation, holder: Process[None]) -> None:
     simulation.partition(1, seconds=17)
     simulation.partition(2, seconds=17)
+
+
+async def in_an_outage(simulation: Simulation, holder: Process[None]) -> None:
+    for server in (1, 2, 3):
+        simulation.partition(server, seconds=17)
 
 
 async def broken(simulation: Simulation, holder: Process[None]) -> None:
@@ -243,3 +248,42 @@ async def test_why_knows_a_lock_that_was_deleted_while_it_was_held() -> None:
         held = await cluster.lock("l").acquire()
         await cluster.delete("l")
         assert (await cluster.explain("l")).why(held.token) == "ann deleted it"
+
+
+@pytest.mark.parametrize("story", [paused, cut_off, without_a_majority, in_an_outage, ended])
+def test_it_says_why_an_owned_key_is_gone(story: Story) -> None:
+    """Reproduces silence where the client, not the cluster, had ended the lost session."""
+
+    async def own() -> None:
+        async with folkmoot.open(name="owner") as cluster:
+            await cluster.map("m").set("mine", 1, owned=True)
+            await anyio.sleep(60)
+
+    async def test(simulation: Simulation) -> None:
+        owner = simulation.start(own)
+        await simulation.sleep(2)
+        await story(simulation, owner)
+        await simulation.sleep(35)
+        async with folkmoot.open() as cluster:
+            told = str(await cluster.explain("m"))
+        assert ("owner, which used it, was lost" in told) == (story is not ended), told
+
+    simulate(test)
+
+
+def test_an_orderly_close_that_an_outage_delays_is_no_loss() -> None:
+    async def test(simulation: Simulation) -> None:
+        async with folkmoot.open(name="owner") as cluster:
+            await cluster.map("m").set("mine", 1, owned=True)
+            for server in (1, 2, 3):
+                simulation.partition(server, seconds=3)
+            await simulation.sleep(2.5)
+        await simulation.sleep(35)
+        async with folkmoot.open() as cluster:
+            assert not (await cluster.explain("m")).happenings
+
+    simulate(test)
+
+
+def test_a_time_that_is_no_time_of_day_is_shown_in_seconds() -> None:
+    assert clock(12.5).strip() == "(undated, at 12.500 s)"

@@ -28,7 +28,7 @@ from folkmoot.core.levels import Levels, level_of
 from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
-from folkmoot.core.state.journal import CLOSED, NOTE_MAX, Journal
+from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.machine_context import MachineContext
 from folkmoot.core.state.machine_faults import (
     KnownFault,
@@ -509,10 +509,7 @@ class EntryContext(ReadContext):
     def lose(self, resource: Resource, session_id: int) -> None:
         """Tell a machine that it has lost a session. The marks are the caller's to remove."""
         self.count_work(LOSS)
-        ended = self.journal.ended.get(session_id)
-        if ended is not None and ended.why != CLOSED:
-            self.resource = resource
-            self.note("left", session_id)
+        self.journal.left(resource.name, session_id, self.time, self.index)
         self.call_aside(resource, "session_ended", session_id)
         self.note_bereft(resource)
 

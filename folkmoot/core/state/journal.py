@@ -54,6 +54,8 @@ longest ago.
 """
 ENDED_MAX = 10_000
 """Sessions that have ended and are remembered."""
+UNTOLD_MAX = 10_000
+"""Resources that closed sessions have left, kept in case a client reports its close as a loss."""
 LEADERS_MAX = 100
 REPORTS_MAX = 8
 """Reports that are kept of one session."""
@@ -130,6 +132,13 @@ class EndedSession:
     index: int = 0
     """The entry at which it ended."""
     reports: list[LossReport] = attrs.field(factory=list)
+    untold: list[tuple[str, Happening]] = attrs.field(factory=list)
+    """What is to be noted of which resource, should it turn out to have been lost."""
+
+    @property
+    def was_lost(self) -> bool:
+        """Whether it ended against its will. A client also closes one that it had to give up."""
+        return self.why != CLOSED or any(report.server == 0 for report in self.reports)
 
     @classmethod
     def of(cls, session: Session, time: int, why: str, index: int) -> EndedSession:
@@ -166,6 +175,8 @@ class Journal:
         """(log time, index, node id, Unix time less log time) of those that began to lead."""
         self._by_name: OrderedDict[str, list[Happening]] = OrderedDict()
         self._count = 0
+        self._untold: deque[EndedSession] = deque()
+        """A session for each item that was added to its `untold`, oldest first."""
         self.lately_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources with the last losses."""
 
@@ -214,11 +225,27 @@ class Journal:
             for old in [*self.ended][: ENDED_MAX // 10]:
                 del self.ended[old]
 
+    def left(self, name: str, session_id: int, time: int, index: int) -> None:
+        """Note that an ended session has left a resource, once it is known to have been lost."""
+        session = self.ended.get(session_id)
+        if session is None:
+            return
+        happening = (time, index, "left", session_id, session.client_name, 0, 0, "", "")
+        if session.was_lost:
+            self.note(name, happening)
+            return
+        session.untold.append((name, happening))
+        self._untold.append(session)
+        if len(self._untold) > UNTOLD_MAX:
+            del self._untold.popleft().untold[-1:]
+
     def report(self, report: LossReport) -> None:
         """Add what somebody says of a session that has ended."""
         session = self.ended.get(report.session)
         if session is not None and len(session.reports) < REPORTS_MAX:
             session.reports.append(report)
+            while session.untold and session.was_lost:
+                self.note(*session.untold.pop())
 
     def explain(self, name: str, *, with_origins: bool = True) -> dict[str, Any]:
         """Return what there is to tell of a resource, as plain data, oldest first. Times are ms

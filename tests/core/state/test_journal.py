@@ -126,3 +126,33 @@ def test_it_is_told_the_entry_at_which_a_session_ends() -> None:
         world.propose(Group(Kind.CLOSE_SESSION, 1, pack([session.id])))
     world.until(lambda: state.journal.ended)
     assert all(before < one.index <= state.index for one in state.journal.ended.values())
+
+
+def closed(of: Journal, session: int, *names: str) -> None:
+    of.session_ended(EndedSession(session, b"", "worker", "", 5000, 10, 20, journal.CLOSED, 30))
+    for name in names:
+        of.left(name, session, 20, 31)
+
+
+def test_a_close_is_a_loss_only_by_the_word_of_its_client() -> None:
+    kept = Journal()
+    closed(kept, 7, "early")
+    kept.report(LossReport(7, 1, "silent", 0, ""))
+    assert not kept.explain("early")["happenings"]
+    for _ in range(2):
+        kept.report(LossReport(7, 0, "unserved", 0, ""))
+    kept.left("late", 7, 20, 31)  # much is given back over several entries
+    for name in ("early", "late"):
+        assert kept.explain(name)["happenings"] == [(20, 31, "left", 7, "worker", 0, 0, "", "")]
+
+
+def test_what_closed_sessions_have_left_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(journal, "UNTOLD_MAX", 3)
+    kept = Journal()
+    closed(kept, 7, "a", "b")
+    closed(kept, 8, "c", "d")
+    kept.report(LossReport(8, 0, "unserved", 0, ""))
+    closed(kept, 9, "e", "f", "g")
+    for session in (7, 9):
+        kept.report(LossReport(session, 0, "unserved", 0, ""))
+    assert [name for name in "abcdefg" if kept.explain(name)["happenings"]] == [*"cdefg"]

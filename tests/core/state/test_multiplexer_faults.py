@@ -486,6 +486,27 @@ def test_what_was_discarded_of_a_resource_that_fails_counts_nowhere() -> None:
     assert log.replay(Registry.of([Calmed])).digest() == log.mux.digest()
 
 
+class FailsAtTheSecondCut(Scratch):
+    def cut_subscriptions(self, context: Context, session: int) -> bool:
+        self.total += 1
+        if self.total == 2:
+            raise KeyError(session)
+        return True
+
+
+def test_a_break_takes_the_place_of_the_resync_of_its_entry() -> None:
+    """The watcher misses what was dropped, but is told that its watch is over (guarantees.md)."""
+    log = Log(SMALL, Registry.of([FailsAtTheSecondCut]))
+    writer, first, second = log.client(), log.client(), log.client()
+    (resource,) = {client.open("sum") for client in (writer, first, second)}
+    writer.do(resource, "tell", [first.id], "early", 0, False)
+    assert first.kinds() == ["early"]
+    writer.do(resource, "tell", [first.id, second.id] * 20, "noise", 0, False)
+    assert first.kinds() == ["broken"]
+    assert "broken" in second.kinds()
+    assert log.replay().digest() == log.mux.digest()
+
+
 def test_who_fails_and_has_told_nobody_looks_at_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a thousand faults in one batch that took 39 seconds: each looked at all sessions
     that anybody had told something.
