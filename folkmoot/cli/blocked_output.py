@@ -12,55 +12,93 @@ import os
 import queue
 import select
 import signal
+import sys
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, redirect_stderr, suppress
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from typing import Any, TextIO
 
-WAITING_MAX, WAITING_BYTES_MAX = 1000, 1 << 20
-"""So many texts, or bytes, wait for standard error. More are dropped, and their number is told."""
+WAITING_BYTES_MAX = 1 << 20
+"""So much waits for each stream. More texts are dropped, and their number is told."""
+TEXT_BYTES = 48
+"""What a waiting text takes beside its own bytes."""
+STDOUT, STDERR = 1, 2
+STREAMS = {STDOUT: "stdout", STDERR: "stderr"}
 PATIENCE_S = 1.0
 """So long a program that is ending waits for its output to be taken."""
 
 
-class _Aside(io.RawIOBase):
-    """Standard error, written by a thread: `write` neither waits nor fails."""
+class OutputThread(io.RawIOBase):
+    """Standard output or error, written by a thread: `write` neither waits nor fails."""
 
-    name = "<stderr>"
-
-    def __init__(self) -> None:
+    def __init__(self, descriptor: int) -> None:
+        self.name, self._descriptor = f"<{STREAMS[descriptor]}>", descriptor
+        self._replaced: list[object] = []
+        """Streams that are no longer used, and would close the descriptor if they were freed."""
         self._waiting = queue.SimpleQueue[bytes | None]()
         self._put_bytes = self._taken_bytes = self._dropped = 0
         self._thread = threading.Thread(target=self._pass_on, daemon=True)
         self._thread.start()
 
     def writable(self) -> bool:
+        """Return True."""
         return True
 
+    def close(self) -> None:
+        """Stay open: several text streams share this one, and each closes it when it is freed."""
+
     def fileno(self) -> int:
-        return 2
+        """Return the descriptor."""
+        return self._descriptor
 
     def isatty(self) -> bool:
-        return os.isatty(2)
+        """Whether it goes to a terminal."""
+        return os.isatty(self._descriptor)
 
     def write(self, buffer: Any) -> int:
+        """Leave it to the thread, or drop it if too much waits."""
         data, waiting_bytes = bytes(buffer), self._put_bytes - self._taken_bytes
         if not self._thread.is_alive():  # a logging handler has kept the stream, or this is a fork
-            _write_all(data)
-        elif self._waiting.qsize() < WAITING_MAX and waiting_bytes < WAITING_BYTES_MAX:
+            _write_all(self._descriptor, data)
+        elif waiting_bytes < WAITING_BYTES_MAX:
             self._tell_dropped()
             self._put(data)
         else:
             self._dropped += 1
         return len(data)
 
+    def text_stream(self) -> TextIO:
+        """Return a new stream of text that writes here."""
+        return io.TextIOWrapper(self, "utf-8", "backslashreplace", write_through=True)
+
+    def replace_bypasses(self) -> None:
+        """Replace the streams of `sys` and of log handlers that write to our pipe directly."""
+        loggers = (logging.root, *logging.root.manager.loggerDict.values())
+        places = [(one, "stream") for logger in loggers for one in getattr(logger, "handlers", ())]
+        for owner, name in [*((sys, name) for name in STREAMS.values()), *places]:
+            stream = getattr(owner, name, None)
+            with suppress(OSError, ValueError, AttributeError):  # closed, or cannot be replaced
+                if self._is_bypass(stream):
+                    self._replaced.append(stream)
+                    setattr(owner, name, self.text_stream())
+
+    def _is_bypass(self, stream: object) -> bool:
+        return (
+            isinstance(stream, io.TextIOWrapper)
+            and not isinstance(stream.buffer, OutputThread)
+            and not stream.seekable()  # a file has no reader to wait for, and may be rotated
+            and os.path.sameopenfile(stream.fileno(), self._descriptor)
+        )
+
     def finish(self) -> None:
+        """Write the rest, but wait no longer than PATIENCE_S."""
         self._tell_dropped()
         self._waiting.put(None)
         self._thread.join(PATIENCE_S)
 
     def _put(self, data: bytes) -> None:
-        size_bytes = len(data)  # first: at a call within `+=`, another thread may come in between
+        # First: at a call within `+=`, another thread may come in between.
+        size_bytes = len(data) + TEXT_BYTES
         self._put_bytes += size_bytes
         self._waiting.put(data)
 
@@ -75,33 +113,34 @@ class _Aside(io.RawIOBase):
             # All at once: beside a busy event loop, this thread has few turns.
             texts = [self._waiting.get() for _ in range(max(1, self._waiting.qsize()))]
             data = b"".join(filter(None, texts))
-            self._taken_bytes += len(data)
-            _write_all(data)
+            self._taken_bytes += len(data) + TEXT_BYTES * len(texts)
+            _write_all(self._descriptor, data)
 
 
-def _write_all(data: bytes) -> None:
+def _write_all(descriptor: int, data: bytes) -> None:
     # Not through sys.stderr: Python needs the lock of its buffer to exit.
     with suppress(OSError):
         while data:
             try:
-                data = data[os.write(2, data) :]
+                data = data[os.write(descriptor, data) :]
             except BlockingIOError:  # whoever made the pipe has made it so
-                select.select([], [2], [])
+                select.select([], [descriptor], [])
 
 
 @contextmanager
-def stderr_aside() -> Iterator[Callable[[], None]]:
-    """Let nothing that is written to `sys.stderr` in the block wait or fail.
-
-    Yields what writes the rest, for who exits without leaving the block.
-    """
-    aside = _Aside()
-    stream = io.TextIOWrapper(aside, "utf-8", "backslashreplace", write_through=True)
+def written_by_thread(descriptor: int) -> Iterator[OutputThread]:
+    """Let nothing that is written to `sys.stdout` or `sys.stderr` in the block wait or fail."""
     try:
-        with redirect_stderr(stream):
-            yield aside.finish
+        os.fstat(descriptor)
+    except OSError:  # it is closed: the next file to be opened would get our output
+        _discard(descriptor)
+    output = OutputThread(descriptor)
+    redirect = redirect_stdout if descriptor == STDOUT else redirect_stderr
+    try:
+        with redirect(output.text_stream()):
+            yield output
     finally:
-        aside.finish()
+        output.finish()
 
 
 def flush_log_handlers() -> None:
@@ -125,7 +164,13 @@ def stop_giving_up() -> None:
 
 def _give_up(*signalled: object) -> None:
     """Python repeats the write that the signal has interrupted, and then it goes nowhere."""
-    for descriptor in (1, 2):
+    for descriptor in STREAMS:
         if not select.select([], [descriptor], [], 0)[1]:
-            with open(os.devnull, "wb") as nowhere:
-                os.dup2(nowhere.fileno(), descriptor)
+            _discard(descriptor)
+
+
+def _discard(descriptor: int) -> None:
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    if nowhere != descriptor:
+        os.dup2(nowhere, descriptor)
+        os.close(nowhere)

@@ -297,7 +297,7 @@ def run_under(
     Not `in_front`, the command has the terminal only once it asks for it: Ctrl-C is for us.
     """
     from folkmoot.cli import child, running
-    from folkmoot.cli.blocked_output import stderr_aside
+    from folkmoot.cli.blocked_output import STDERR, written_by_thread
     from folkmoot.cli.connect import connected
 
     child.find(command)
@@ -319,5 +319,6 @@ def run_under(
         async with connected(options, config, within_s) as cluster:
             return await guarded(cluster, run, signals)
 
-    with stderr_aside():  # the loop ends the command when the grant is lost: it must never wait
+    # The loop ends the command when the grant is lost: it must never wait.
+    with written_by_thread(STDERR):
         return running.run(main)

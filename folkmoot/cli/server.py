@@ -135,7 +135,7 @@ def server(
     """
     import anyio
 
-    from folkmoot.cli.blocked_output import stderr_aside
+    from folkmoot.cli.blocked_output import STDERR, STDOUT, written_by_thread
     from folkmoot.cli.report import report
     from folkmoot.transport.descriptors import raise_limit
 
@@ -143,10 +143,13 @@ def server(
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
     raise_limit()
-    with stderr_aside() as flush_log:  # a log collector that stalls must not stop the server
+    # A log collector that stalls must not stop the server.
+    with written_by_thread(STDERR) as errors, written_by_thread(STDOUT) as printed:
         kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
+        errors.replace_bypasses()
+        printed.replace_bypasses()
         start_logging(log_level)
-        arguments = config, kinds, options.config, flush_log
+        arguments = config, kinds, options.config, errors.finish
         try:
             return anyio.run(serve, *arguments, backend_options={"use_uvloop": has_uvloop()})
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit

@@ -57,20 +57,18 @@ class TypedValues:
             return cls(where, said, tuple(found))
         read = {
             codec: [value for data in found if (value := decode(data)) is not _NONE]
-            for codec, decode in _DECODERS.items()
+            for codec, decode in _SAMPLERS.items()
         }
         if said:
             return cls(where, said, tuple(read[said]))
-        votes = {codec: len(values) for codec, values in read.items()}
-        votes["json"] += sum(map(_is_deep_json, found))
-        codec = max(votes, key=votes.__getitem__)  # the first of those that have as many
-        if 2 * votes[codec] < len(found):
+        codec = max(read, key=lambda one: len(read[one]))  # the first of those that read as many
+        if found and 2 * len(read[codec]) < len(found):
             return cls(where, "bytes", tuple(found))
         return cls(where, codec, tuple(read[codec]))
 
     def instead_of(self, key: str, data: bytes | None) -> TypedValues:
         """Return these for what shall stand under `key`, in place of `data`."""
-        present = _NONE if data is None or self.codec == "bytes" else _DECODERS[self.codec](data)
+        present = _NONE if data is None or self.codec == "bytes" else _SAMPLERS[self.codec](data)
         if present is _NONE:
             return self
         if present is None:  # a kind of its own, and a gap where there are others
@@ -109,6 +107,8 @@ class TypedValues:
             return data
         if kinds <= {"texts"}:
             return _text(data)
+        if _is_deep_json(data):
+            raise UsageError(_TOO_DEEP)
         value = self._like_one_of(kinds, self._with_bytes(_from_json(data)), data)
         if value is not _NONE:
             return value
@@ -155,8 +155,6 @@ class TypedValues:
         return set.intersection(*map(set, objects)) if objects else set()
 
     def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
-        if _is_deep_json(data):
-            raise UsageError(_TOO_DEEP)
         fields = ", ".join(sorted(map(str, self._fields())))
         of_fields = f" with the fields {fields}" if "objects" in kinds and fields else ""
         names = [_KINDS[kind].one if self.replaced else kind for kind in sorted(kinds)]
@@ -190,6 +188,14 @@ def _from_json(data: bytes) -> object:
         return _json(data)
     except UsageError:
         return _NONE
+
+
+def _json_sample(data: bytes) -> object:
+    """Return the value, or an empty one of its kind where it is too deep: it is JSON even so."""
+    value = _from_json(data)
+    if value is _NONE and _is_deep_json(data):
+        return {} if data.lstrip().startswith(b"{") else []
+    return value
 
 
 def _is_deep_json(data: bytes) -> bool:
@@ -260,7 +266,7 @@ def _kind(value: object) -> str:
 
 def _reads_like(data: bytes) -> str:
     """Of which kind this is, read as JSON; a text where it is none."""
-    value = _from_json(data)
+    value = _json_sample(data)
     return "texts" if value is _NONE else _kind(value).removeprefix("whole ")
 
 
@@ -292,6 +298,7 @@ def _json(data: bytes) -> object:
 
 
 _DECODERS: dict[Codec, Callable[[bytes], object]] = {"msgpack": _from_msgpack, "json": _from_json}
+_SAMPLERS: dict[Codec, Callable[[bytes], object]] = {**_DECODERS, "json": _json_sample}
 _PARSERS: dict[Type, Callable[[bytes], object]] = {
     "text": _text,
     "int": _int,

@@ -31,6 +31,8 @@ VERSIONS = 20
 """So many are remembered, the present one among them: S3 takes 2 KB of metadata."""
 _ETAG_DIGITS = 12
 ATTEMPTS = 20
+_ACCESS = ("SSECustomer", "RequestPayer", "ExpectedBucketOwner")
+"""How the arguments begin that reading the object needs as well."""
 _ABSENT = {"404", "NoSuchKey", "NotFound"}
 _CHANGED = {"412", "PreconditionFailed", "409", "ConditionalRequestConflict"}
 
@@ -38,20 +40,22 @@ _CHANGED = {"412", "PreconditionFailed", "409", "ConditionalRequestConflict"}
 def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **more: Any) -> None:
     """Write an object, unless a greater token has written it. `more` goes to `put_object`.
 
-    `grant` is what is held, or its token. Raises, with nothing written, Fenced, ConditionFailed
+    `grant` is what is held, or its token. Raises Fenced, ConditionFailed
     where others keep writing it, and UsageError for bytes that one of the last 20 versions had
     under another token. Older bytes are written, and NOT protected: see this module's docstring.
+    After these errors nothing was written, unless boto3 has repeated a write whose answer was lost.
     """
     from botocore.exceptions import ClientError
 
     token = token_of(grant)
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()[:_ETAG_DIGITS]
     metadata = {**_lower_case(more.pop("Metadata", {})), KEY: str(token)}
+    access = {name: value for name, value in more.items() if name.startswith(_ACCESS)}
     for _ in range(ATTEMPTS):
         condition: dict[str, str] = {"IfNoneMatch": "*"}
         metadata.pop(EARLIER, None)
         try:
-            found = client.head_object(Bucket=bucket, Key=key)
+            found = client.head_object(Bucket=bucket, Key=key, **access)
         except ClientError as error:
             if error.response["Error"]["Code"] not in _ABSENT:
                 raise

@@ -1,7 +1,7 @@
 """Fencing for databases: one row per lock refuses the smaller tokens, in the transaction that it
 protects.
 
-    with cluster.lock("account/7") as held, connection:
+    with cluster.lock("account/7") as held, connection:  # sqlite3, psycopg: `with` commits
         fence(connection, "account/7", held)
         connection.execute("UPDATE accounts SET balance = balance - 10 WHERE id = 7")
 
@@ -9,8 +9,9 @@ A check before the transaction would protect nothing: the process may stand stil
 Here the row is locked until the transaction ends, so the next holder of the lock waits for it, and
 a transaction that comes too late finds a greater token and raises Fenced.
 
-`connection` is one of Python's DB-API (sqlite3, psycopg, mysqlclient, ...), Django's, or a
+`connection` is one of Python's DB-API (sqlite3, psycopg, PyMySQL, ...), Django's, or a
 Connection or Session of SQLAlchemy; with AsyncSession, `await session.run_sync(fence, name, held)`.
+With PyMySQL and pg8000, call `connection.commit()` yourself: their `with` only closes.
 The table is made once, by `create_table` or a migration of your own.
 """
 
@@ -18,7 +19,6 @@ from __future__ import annotations
 
 import inspect
 import sys
-from types import ModuleType
 from typing import Any
 
 from folkmoot.core.client.resource import Fence
@@ -27,9 +27,10 @@ from folkmoot.integrations.fencing import token_of
 
 TABLE = (
     "CREATE TABLE folkmoot_fences "
-    "(name VARCHAR(255) PRIMARY KEY, token BIGINT NOT NULL, writes BIGINT NOT NULL)"
+    "(name VARCHAR(512) /*! CHARACTER SET utf8mb4 COLLATE utf8mb4_bin */ PRIMARY KEY, "
+    "token BIGINT NOT NULL, writes BIGINT NOT NULL) /*! ENGINE=InnoDB */"
 )
-"""For a migration."""
+"""For a migration. MySQL executes the comments: its defaults may ignore case, and transactions."""
 _RAISE = (  # MySQL counts the rows that are different afterwards: so `writes` is
     "UPDATE folkmoot_fences SET token = {}, writes = writes + 1 WHERE name = {} AND token <= {}"
 )
@@ -37,12 +38,20 @@ _BEGIN = (
     "INSERT INTO folkmoot_fences (name, token, writes) SELECT {}, {}, 1 "
     "WHERE NOT EXISTS (SELECT 1 FROM folkmoot_fences WHERE name = {})"
 )
+_BEGIN_ON_MYSQL = (
+    "INSERT INTO folkmoot_fences (name, token, writes) VALUES ({}, {}, 0) "
+    "ON DUPLICATE KEY UPDATE writes = writes"
+)
+_MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
+"""Names of its dialects and its drivers."""
+_MYSQL_IN_TRANSACTION = 1
+"""A flag of the status that its server sends with each answer."""
 _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
 
 
 def create_table(connection: Any) -> None:
     """Make the table of the tokens."""
-    _execute(connection, TABLE)
+    _execute(_checked(connection), TABLE)
 
 
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
@@ -52,7 +61,11 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
     committed then: roll it back, as `with connection:` does. Raises UsageError where there is no
     transaction, since the row would protect nothing, or where the driver does not say.
     """
-    token = token_of(grant)
+    if not isinstance(name, str):
+        raise UsageError(f"{name!r} is no name: give that of the lock, as a text")
+    token, connection = token_of(grant), _checked(connection)
+    if _is_mysql(connection):  # an UPDATE that finds no row would lock out the names around it
+        _execute(connection, _BEGIN_ON_MYSQL, name, token)
     update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
     for statement in (update, insert, update):  # again: a smaller token may have just made the row
         rows = _execute(connection, *statement)
@@ -62,20 +75,31 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
             break
     else:
         raise Fenced(f"{name!r}: a greater token than {token} has written here")
-    if not _is_in_transaction(_unwrapped(connection)):
+    if not _is_in_transaction(connection):
         raise UsageError(
             f"{name!r}: {connection!r} commits each statement by itself: fence() protects what is "
             "in one transaction with it (Django: transaction.atomic())"
         )
 
 
-def _execute(connection: Any, statement: str, *values: object) -> int:
-    """Execute a statement with a value for each `{}`; return how many rows it has changed."""
+def _checked(connection: Any) -> Any:
+    """Return the one connection that statements go to. Raises UsageError if it is an async one."""
+    connection = getattr(connection, "driver_connection", connection)  # `engine.raw_connection()`
     if inspect.iscoroutinefunction(getattr(connection, "commit", None) or connection.close):
         raise UsageError(
             f"{connection!r} has to be awaited: use SQLAlchemy's AsyncSession, as in "
             "`await session.run_sync(sql.fence, name, held)`"
         )
+    if _is_sqlalchemy(connection) and callable(connection.connection):
+        from sqlalchemy import text
+
+        # A Session may choose its database by the statement.
+        return connection.connection(bind_arguments={"clause": text(_RAISE)})
+    return connection
+
+
+def _execute(connection: Any, statement: str, *values: object) -> int:
+    """Execute a statement with a value for each `{}`; return how many rows it has changed."""
     if _is_sqlalchemy(connection):
         from sqlalchemy import text
 
@@ -83,7 +107,7 @@ def _execute(connection: Any, statement: str, *values: object) -> int:
         named = {f"value{place}": value for place, value in enumerate(values)}
         statement = statement.format(*(f":{name}" for name in named))
         return int(connection.execute(text(statement), named).rowcount)
-    styles = (getattr(module, "paramstyle", None) for module in _libraries(connection))
+    styles = (getattr(sys.modules.get(one), "paramstyle", None) for one in _libraries(connection))
     mark = _MARKS.get(next(filter(None, styles), "format"))  # Django's say nothing
     if mark is None:
         raise UsageError(f"{connection!r} is not known here: use it through SQLAlchemy")
@@ -92,27 +116,21 @@ def _execute(connection: Any, statement: str, *values: object) -> int:
     return int(cursor.rowcount)
 
 
-def _unwrapped(connection: Any) -> Any:
-    """Return the driver's own connection behind one of SQLAlchemy."""
-    if not _is_sqlalchemy(connection):
-        return connection
-    pooled = connection.connection
-    pooled = pooled().connection if callable(pooled) else pooled  # a Session; a Connection
-    return pooled.driver_connection
-
-
 def _is_in_transaction(connection: Any) -> bool:
     """Whether what has just been executed can still be rolled back."""
+    if _is_sqlalchemy(connection):  # only the driver knows of autocommit
+        connection = connection.connection.driver_connection
     if hasattr(connection, "in_atomic_block"):  # Django
         return bool(connection.in_atomic_block or not connection.get_autocommit())
-    if hasattr(connection, "in_transaction"):  # sqlite3, aiosqlite, MySQL Connector
-        return bool(connection.in_transaction)
-    if hasattr(connection, "is_in_transaction"):  # asyncpg
-        return bool(connection.is_in_transaction())
+    for name in ("in_transaction", "is_in_transaction"):  # sqlite3, MySQL Connector; asyncpg
+        found = getattr(connection, name, None)
+        if isinstance(answer := found() if callable(found) else found, int):
+            return bool(answer)
     if hasattr(getattr(connection, "info", None), "transaction_status"):  # psycopg, psycopg2
         return bool(connection.info.transaction_status)
     if hasattr(connection, "get_autocommit"):  # PyMySQL, mysqlclient, aiomysql
-        return not connection.get_autocommit()
+        was_begun = getattr(connection, "server_status", 0) & _MYSQL_IN_TRANSACTION
+        return bool(was_begun or not connection.get_autocommit())
     if isinstance(getattr(connection, "autocommit", None), int):  # PEP 249; pg8000
         return not connection.autocommit
     raise _unknown_driver(connection, "whether it is in a transaction")
@@ -126,9 +144,16 @@ def _unknown_driver(connection: Any, what: str) -> UsageError:
 
 
 def _is_sqlalchemy(connection: Any) -> bool:
-    return any(module.__name__ == "sqlalchemy" for module in _libraries(connection))
+    return "sqlalchemy" in _libraries(connection)
 
 
-def _libraries(connection: Any) -> list[ModuleType]:
+def _is_mysql(connection: Any) -> bool:
+    if _is_sqlalchemy(connection):
+        return connection.dialect.name in _MYSQL
+    of_django = getattr(connection, "vendor", None)
+    return not _MYSQL.isdisjoint([of_django, *_libraries(connection)])
+
+
+def _libraries(connection: Any) -> list[str]:
     """Return where its class comes from, and those that this one is derived from."""
-    return [sys.modules[kind.__module__.partition(".")[0]] for kind in type(connection).__mro__]
+    return [kind.__module__.partition(".")[0] for kind in type(connection).__mro__]

@@ -1,5 +1,6 @@
 """Standard error that is written by a thread."""
 
+import os
 import sys
 import threading
 from types import SimpleNamespace
@@ -8,10 +9,10 @@ import click
 import pytest
 
 from folkmoot.cli import blocked_output
-from folkmoot.cli.blocked_output import WAITING_MAX, stderr_aside
+from folkmoot.cli.blocked_output import STDERR, written_by_thread
 
 
-@pytest.mark.parametrize(("padding", "kept"), [(0, WAITING_MAX), (1 << 18, 4)])
+@pytest.mark.parametrize(("padding", "kept"), [(11, 1 << 14), (1 << 18, 4)])
 def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
     monkeypatch: pytest.MonkeyPatch, padding: int, kept: int
 ) -> None:
@@ -24,9 +25,9 @@ def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
         writes.append(data)
         return len(data)
 
-    monkeypatch.setattr(blocked_output, "os", SimpleNamespace(write=write))
+    monkeypatch.setattr(blocked_output, "os", SimpleNamespace(write=write, fstat=os.fstat))
     monkeypatch.setattr(blocked_output, "PATIENCE_S", 30)
-    with stderr_aside():
+    with written_by_thread(STDERR):
         sys.stderr.write("first\n")
         assert is_stuck.wait(30)
         for _ in range(kept + 5):
@@ -38,7 +39,7 @@ def test_what_has_waited_is_written_at_once_and_the_rest_is_counted(
 
 def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture[str]) -> None:
     """Reproduces a log that one `click.echo` ended for good."""
-    with stderr_aside():
+    with written_by_thread(STDERR):
         kept = sys.stderr
         click.echo("one", err=True)
         kept.buffer.write(b"two\n")
@@ -49,8 +50,8 @@ def test_it_is_a_whole_stream_also_for_who_keeps_it(capfd: pytest.CaptureFixture
 
 def test_what_was_written_makes_room_again(monkeypatch: pytest.MonkeyPatch) -> None:
     written = threading.Semaphore(0)
-    monkeypatch.setattr(blocked_output, "_write_all", lambda _: written.release())
-    with stderr_aside():
+    monkeypatch.setattr(blocked_output, "_write_all", lambda *_: written.release())
+    with written_by_thread(STDERR):
         for _ in range(3):
             sys.stderr.write("x" * blocked_output.WAITING_BYTES_MAX)
             assert written.acquire(timeout=10)

@@ -217,4 +217,9 @@ def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> No
     data = b"[" * depth + b"]" * depth
     assert TypedValues.like("", [data]).codec == "json"
     with pytest.raises(UsageError, match="100 levels"):
-        TypedValues.like("", [b"[1]"]).parse(data, None)
+        TypedValues.like("", [b"[1]", b'"text"']).parse(data, None)
+    assert TypedValues.like("", [data, b"5"]).read(b"5") == 5
+    with pytest.raises(UsageError, match="holds a list under 'k'"):
+        TypedValues.like("", [b'"text"']).instead_of("k", data).parse(b"hello", None)
+    with pytest.raises(UsageError, match="holds lists"):
+        TypedValues.like("", [data]).parse(b"hello", None)

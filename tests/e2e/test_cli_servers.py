@@ -307,18 +307,24 @@ def fill_stderr(process: subprocess.Popen[str]) -> None:
             pass
 
 
-@pytest.mark.parametrize(
-    "at_import",
-    [
-        "",
-        "import faulthandler; faulthandler.enable(); logging.basicConfig(level=logging.INFO)",
-        "logging.basicConfig(level='INFO', handlers=[type('H', (logging.StreamHandler,), {})()])",
-        "import queue, logging.handlers as h; q = queue.Queue(); "
-        "h.QueueListener(q, logging.StreamHandler()).start(); "
-        "logging.basicConfig(level='INFO', handlers=[h.QueueHandler(q)])",
-    ],
-    ids=["plain", "a machine's module sets up logging", "with a class", "with a thread"],
-)
+AT_IMPORT = {
+    "nothing": "",
+    "logging": "import faulthandler; faulthandler.enable(); logging.basicConfig(level='INFO')",
+    "a class": "logging.basicConfig(level='INFO', "
+    "handlers=[type('H', (logging.StreamHandler,), {})()])",
+    "a thread": "import queue, logging.handlers as h; q = queue.Queue(); "
+    "h.QueueListener(q, logging.StreamHandler()).start(); "
+    "logging.basicConfig(level='INFO', handlers=[h.QueueHandler(q)])",
+    "reopened": "import sys; sys.stderr = open(2, 'w', 1)",
+    "detached": "import io, sys; sys.stderr = io.TextIOWrapper(sys.stderr.detach())",
+    "the original": "import sys; logging.basicConfig(level='INFO', stream=sys.__stderr__)",
+    "by its path": "logging.basicConfig(level='INFO', filename='/dev/stderr')",
+    "print": "import os; os.dup2(2, 1); h = logging.Handler(); "
+    "h.emit = lambda one: print(one, flush=True); logging.getLogger('folkmoot').addHandler(h)",
+}
+
+
+@pytest.mark.parametrize("at_import", AT_IMPORT.values(), ids=list(AT_IMPORT))
 def test_a_server_goes_on_while_nobody_reads_its_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_import: str
 ) -> None:
@@ -329,6 +335,15 @@ def test_a_server_goes_on_while_nobody_reads_its_log(
             knock(config, role)
         process.terminate()
         assert process.wait(30) == 0
+
+
+def test_closed_output_does_not_go_into_the_next_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    opens = f"os.open('{tmp_path}/file', os.O_CREAT | os.O_WRONLY); print('x'); raise SystemExit"
+    options = [f"--config={layout(tmp_path)}", with_machine(tmp_path, monkeypatch, opens)]
+    subprocess.run(["sh", "-c", 'exec "$@" >&-', "sh", *PROGRAM, "server", *options], check=False)
+    assert (tmp_path / "file").read_text() == ""
 
 
 def test_a_server_goes_on_after_ctrl_s(tmp_path: Path) -> None:

@@ -95,7 +95,8 @@ def mysql() -> Iterator[URL]:
         "mysql+pymysql://me@127.0.0.1:{port}/test",
         "mariadb-install-db --no-defaults --force --datadir={data}",
         "mariadbd --no-defaults --datadir={data} --socket={data}/socket --skip-grant-tables "
-        "--bind-address=127.0.0.1 --port={port}",
+        "--bind-address=127.0.0.1 --port={port} --innodb-lock-wait-timeout=10 "
+        "--default-storage-engine=MyISAM",  # which has no transactions: our table must not get it
     ) as url:
         yield url
 
@@ -124,8 +125,12 @@ def by_session(url: URL, work: Work, **options: Any) -> None:
 
 
 def by_dbapi(url: URL, work: Work, **options: Any) -> None:
+    by_pool(url, lambda pooled: work(pooled.dbapi_connection), **options)
+
+
+def by_pool(url: URL, work: Work, **options: Any) -> None:
     with closing(create_engine(url, poolclass=NullPool, **options).raw_connection()) as pooled:
-        work(pooled.dbapi_connection)
+        work(pooled)
         pooled.commit()
 
 
@@ -144,7 +149,7 @@ def fencing(token: int, name: str = "account") -> Work:
 
 each_way = pytest.mark.parametrize(
     ("driver", "transact"),
-    [(one, way) for one in DRIVERS for way in (by_connection, by_session, by_dbapi)]
+    [(one, way) for one in DRIVERS for way in (by_connection, by_session, by_pool, by_dbapi)]
     + [(one, by_async_session) for one in ASYNC_DRIVERS],
 )
 
@@ -201,3 +206,31 @@ def test_a_connection_that_has_to_be_awaited_is_refused(postgresql: URL) -> None
                     work(one)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("driver", DRIVERS)
+def test_names_that_look_alike_have_a_row_each(url: URL) -> None:
+    by_connection(url, sql.create_table)
+    for place, name in enumerate(["rene", "Rene", "rené", "😀", "🎉", "x" * 512, "x" * 511]):
+        by_connection(url, fencing(100 - place, name))
+
+
+@pytest.mark.parametrize("transact", [by_session, by_dbapi])
+@pytest.mark.parametrize("driver", ["postgresql+psycopg", "mysql+pymysql"])
+def test_a_new_name_does_not_hold_up_another_one(url: URL, transact: Transact) -> None:
+    def stand_still(connection: Any) -> None:
+        fencing(5, "order/1")(connection)
+        transact(url, fencing(6, "order/2"))
+
+    transact(url, sql.create_table)
+    transact(url, stand_still)
+
+
+@pytest.mark.parametrize("driver", ["postgresql+psycopg", "mysql+pymysql", "sqlite+pysqlite"])
+def test_a_transaction_may_be_begun_under_autocommit(url: URL) -> None:
+    def work(connection: Any) -> None:
+        connection.cursor().execute("BEGIN")
+        fencing(5)(connection)
+
+    by_dbapi(url, sql.create_table)
+    by_dbapi(url, work, isolation_level="AUTOCOMMIT")

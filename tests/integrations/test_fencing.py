@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import attrs
 import pytest
@@ -109,6 +110,31 @@ def test_a_driver_that_does_not_say_what_it_has_done_is_refused() -> None:
     connection.autocommit, cursor.rowcount = False, -1
     with pytest.raises(folkmoot.UsageError, match="how many rows"):
         sql.fence(connection, "a", 5)
+
+
+@pytest.mark.parametrize("asked", ["in_transaction", "is_in_transaction"])
+def test_only_a_clear_yes_counts_as_a_transaction(asked: str) -> None:
+    """Reproduces peewee's method, which was taken for true without being called."""
+    cursor = SimpleNamespace(execute=lambda *_: None, rowcount=1)
+    connection = SimpleNamespace(cursor=lambda: cursor, commit=lambda: None)
+    for answer in (lambda: False, object(), object):
+        setattr(connection, asked, answer)
+        with pytest.raises(folkmoot.UsageError, match="transaction"):
+            sql.fence(connection, "a", 5)
+    setattr(connection, asked, lambda: True)
+    sql.fence(connection, "a", 5)
+
+
+def test_a_name_is_a_text() -> None:
+    """SQLite would make a new row for each None, and let every token pass."""
+    with pytest.raises(folkmoot.UsageError, match="None is no name"):
+        sql.fence(None, None, 5)  # type: ignore[arg-type]
+
+
+def test_s3_is_asked_with_the_key_that_the_object_is_encrypted_with() -> None:
+    client = mock.Mock(**{"head_object.return_value": {"Metadata": {}, "ETag": "1"}})
+    s3.put(client, "bucket", "key", b"5", 5, SSECustomerKey="secret", ContentType="text/plain")
+    client.head_object.assert_called_once_with(Bucket="bucket", Key="key", SSECustomerKey="secret")
 
 
 class OwnSession(Session):
