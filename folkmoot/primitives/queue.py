@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
 import anyio
 import attrs
@@ -90,15 +90,6 @@ class QueueItem(Generic[V]):
     """If it is dead: what its last worker said."""
 
 
-class QueueDelivery(NamedTuple):
-    """Who works on an item."""
-
-    session: int
-    client: str
-    item: int
-    """Its `id`."""
-
-
 @attrs.frozen
 class QueueDescription:
     """What is in a queue, for operators."""
@@ -110,8 +101,8 @@ class QueueDescription:
     dead: int
     waiting: int
     """How many wait for an item."""
-    delivered_to: tuple[QueueDelivery, ...]
-    """The first of the delivered items."""
+    delivered_to: tuple[tuple[int, str, int], ...]
+    """Of the first: session, client's name, item."""
     size_max: int
     attempts_max: int
     """The limits that are in force: see `limit`."""
@@ -405,7 +396,7 @@ class Queue(Proxy, Generic[V]):
     async def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
         """Return how many items there are of each kind, and who works on which."""
         found, _ = await self._read(QueueMachine.describe, **options)
-        delivered_to = tuple(QueueDelivery(*one) for one in found["delivered_to"])
+        delivered_to = tuple((session, name, item) for session, name, item in found["delivered_to"])
         return QueueDescription(
             found["ready"],
             found["delayed"],

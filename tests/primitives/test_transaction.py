@@ -55,7 +55,7 @@ async def test_a_job_is_done_exactly_once() -> None:
                 t.do(task.release)
                 t.do(cluster.counter("full", bounds=(0, 0)).add, 1)
         assert task.held
-        assert [one.item for one in (await jobs.describe()).delivered_to] == [task.id]
+        assert (await jobs.describe()).delivered == 1
         async with cluster.transaction() as t:
             t.do(task.release)
         assert not task.held
