@@ -18,6 +18,7 @@ import anyio
 import attrs
 
 from folkmoot.core.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
+from folkmoot.core.client.resource import RETRY_S, Call
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -129,6 +130,32 @@ class _Race:
         self.tasks.cancel_scope.cancel()
 
 
+@attrs.define(eq=False)
+class _ChoiceEnd:
+    """Says that a choice is over, once its withdrawals are applied or their session has ended.
+
+    To issue that behind them is not enough:
+
+        1. A is granted; B is withdrawn    an overloaded server refuses that
+        2. the choice is over              the server takes that
+        3. B becomes free                  it is granted as well
+        4. the withdrawal is repeated
+    """
+
+    client: Client
+    choice: int
+    withdrawals: list[Call[Any]]
+    done: bool = False
+
+    def run_out(self) -> None:
+        """Say it now, or look again later: the caller of `wait_any` does not wait for this."""
+        self.done = all(call.done for call in self.withdrawals)
+        if self.done:
+            self.client.directory.insist(Directory.choice_over, self.choice)
+        else:
+            self.client.expire_after(self, RETRY_S)
+
+
 async def wait_any(
     client: Client, what: Sequence[Proxy | Wait], timeout: Duration | None
 ) -> tuple[int, Any]:
@@ -137,13 +164,13 @@ async def wait_any(
     if not ways:
         raise UsageError("wait_any(): there is nothing to wait for")
     _check_apart(ways)
-    if client.open_choices >= CHOICES_MAX:
+    if len(client.open_choices) >= CHOICES_MAX:
         raise LimitExceeded(
             f"wait_any(): {CHOICES_MAX} calls of this cluster object are waiting already, the "
             "limit: let fewer tasks wait at a time, or open another one"
         )
-    client.open_choices += 1
-    choice = next(client.numbers)
+    choice = next(number for number in client.numbers if number not in client.open_choices)
+    client.open_choices[choice] = []
     who, chosen = ON_BEHALF_OF.set(caller()), CHOICE.set(choice << NUMBER_BITS)
     race = _Race([way.wait for way in ways], timeout, left=len(ways))
     try:
@@ -154,10 +181,9 @@ async def wait_any(
             await _put_back(race.first[1])
         raise
     finally:
-        client.open_choices -= 1
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
-        client.directory.insist(Directory.choice_over, choice)
+        _ChoiceEnd(client, choice, client.open_choices.pop(choice)).run_out()
     if race.error is not None:
         if race.first is not None:
             await _put_back(race.first[1])

@@ -322,7 +322,9 @@ class Holding:
 
     def send_withdraw(self) -> Call[Any]:
         """End the claim, whether it waits or is granted by now."""
-        return self.resource.insist(self.words.withdraw, *self._claimed())
+        call = self.resource.insist(self.words.withdraw, *self._claimed())
+        self.resource.client.note_withdrawal(self.request, call)
+        return call
 
     def how_to_release(self) -> tuple[Callable[..., object], tuple[object, ...]]:
         """Return the command that gives it back, and its arguments."""

@@ -113,7 +113,7 @@ class _Requests:
             if not self._waiters:
                 resource.unlisten(self)
             if may_wait and not call.withdraw():
-                resource.insist(self._abandon, request)
+                self._withdraw(self._abandon, request)
 
     async def _last_answer(
         self, call: Call[Any], request: int, waiter: Waiter[Answer], *, asks: bool
@@ -126,15 +126,20 @@ class _Requests:
         if not asks and not call.waiter.done and client.core.pipeline.withdraw(call):
             call.abandon()
             return None  # it was never sent
-        withdrawn = self._resource.insist(WaitingMachine.withdraw, request)
+        withdrawn = self._withdraw(WaitingMachine.withdraw, request)
         with anyio.move_on_after(client.config.connect_timeout_s if asks else LAST_S) as scope:
             if await withdrawn.wait():
                 return None
         if scope.cancelled_caught:
             call.abandon()
-            self._resource.insist(self._abandon, request)
+            self._withdraw(self._abandon, request)
             raise OutcomeUnknown(f"{self._title}: the cluster has not said whether this counted")
         return await call.wait() or await waiter.wait() if waiter.done else await call.wait()
+
+    def _withdraw(self, operation: Callable[..., object], request: int) -> Call[Any]:
+        call = self._resource.insist(operation, request)
+        self._resource.client.note_withdrawal(request, call)
+        return call
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
         """Take the answer to a request, or the end of all."""

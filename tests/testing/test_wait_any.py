@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from functools import partial
 from random import Random
@@ -12,6 +13,9 @@ import pytest
 
 import folkmoot
 from folkmoot.core.choice import CHOICES_MAX
+from folkmoot.core.client.resource import RETRY_S
+from folkmoot.core.client_frames import commands_header
+from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.testing import Simulation, simulate
 
 LICENCES = ("a", "b", "c")
@@ -215,4 +219,39 @@ def test_no_more_calls_wait_than_the_servers_remember() -> None:
             await stop.count_down()
         assert (await cluster.wait_any(stop))[0] == 0
 
+    run(program)
+
+
+@pytest.mark.parametrize("refusals", [0, 1, 5])
+@pytest.mark.parametrize("kind", ["lock", "queue", "latch"])
+def test_a_choice_is_not_over_before_a_refused_withdrawal(
+    monkeypatch: pytest.MonkeyPatch, kind: str, refusals: int
+) -> None:
+    """Reproduces a second grant: `choice_over` overtook the withdrawal, which had to pause."""
+    take, taken, refused = CommandGate.take, list[bytes](), list[bytes]()
+
+    def overloaded(gate: CommandGate, connection: Any, body: bytes, now: float) -> None:
+        if b"withdraw" in body and len(refused) < refusals:
+            refused.append(body)
+            gate._refuse(connection, commands_header(body)[1], folkmoot.Overloaded.code, "busy")
+            return
+        take(gate, connection, body, now)
+        if not connection.refused_from:
+            taken.extend(re.findall(b"withdraw|choice_over", body))
+
+    async def program(cluster: folkmoot.Cluster) -> None:
+        async with folkmoot.open(name="other") as other:
+            held = await other.lock("lock").acquire()
+            second: Any = getattr(cluster, kind)(kind, **({"count": 1} if kind == "latch" else {}))
+            cluster.client.core.pipeline.window = 1  # or what follows is refused along with it
+            position, _kept = await cluster.wait_any(second, cluster.lock("free"))
+            assert position == 1
+            await anyio.sleep(3 * RETRY_S)  # in the midst of five refusals
+            await held.release()
+            await anyio.sleep(1)
+            happenings = (await other.explain("lock")).happenings
+            assert sum(one.what == "granted" for one in happenings) == 1
+            assert (len(refused), taken) == (refusals, [b"withdraw", b"choice_over"])
+
+    monkeypatch.setattr(CommandGate, "take", overloaded)
     run(program)

@@ -28,7 +28,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from folkmoot.core import loggers
-from folkmoot.core.choice import numbers
+from folkmoot.core.choice import NUMBER_BITS, numbers
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
 from folkmoot.core.client.process_check import LoopOwner, default_name
@@ -119,8 +119,8 @@ class Client:
         )
         self.numbers = numbers()
         """Names for what proxies ask of machines."""
-        self.open_choices = 0
-        """Calls of `wait_any` that are under way."""
+        self.open_choices: dict[int, list[Call[Any]]] = {}
+        """The calls of `wait_any` that are under way, by choice: the withdrawals of each so far."""
         self._dropped: deque[Target] = deque()
         self._guards: dict[Guard, None] = {}
         self.guarding: dict[object, list[Guard]] = {}
@@ -471,6 +471,12 @@ class Client:
         if not self._is_turn_asked:
             self._is_turn_asked = True
             self._call_soon(self._take_turn)
+
+    def note_withdrawal(self, request: int, call: Call[Any]) -> None:
+        """Keep the request's choice, if it has one, from being over before `call` is done."""
+        withdrawals = self.open_choices.get(request >> NUMBER_BITS)
+        if withdrawals is not None:
+            withdrawals.append(call)
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
         """Call `pending.run_out()` after so long, unless it is done by then."""
