@@ -16,7 +16,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
-from typing import Any, TextIO
+from typing import Any, TextIO, TypeGuard
 
 WAITING_BYTES_MAX = 1 << 20
 """So much waits for each stream. More texts are dropped, and their number is told."""
@@ -39,6 +39,11 @@ class OutputThread(io.RawIOBase):
         self._put_bytes = self._taken_bytes = self._dropped = 0
         self._thread = threading.Thread(target=self._pass_on, daemon=True)
         self._thread.start()
+
+    @property
+    def raw(self) -> OutputThread:
+        """Itself, for who asks for `sys.stdout.buffer.raw`."""
+        return self
 
     def writable(self) -> bool:
         """Return True."""
@@ -81,8 +86,9 @@ class OutputThread(io.RawIOBase):
                 if self._is_bypass(stream):
                     self._replaced.append(stream)
                     setattr(owner, name, self.text_stream())
+                    stream.flush()
 
-    def _is_bypass(self, stream: object) -> bool:
+    def _is_bypass(self, stream: object) -> TypeGuard[TextIO]:
         return (
             isinstance(stream, io.TextIOWrapper)
             and not isinstance(stream.buffer, OutputThread)
@@ -174,3 +180,4 @@ def _discard(descriptor: int) -> None:
     if nowhere != descriptor:
         os.dup2(nowhere, descriptor)
         os.close(nowhere)
+    os.set_inheritable(descriptor, True)

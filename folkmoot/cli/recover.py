@@ -224,7 +224,7 @@ async def _sign_of_life(address: str, cluster_ids: set[str]) -> str:
     try:
         with anyio.fail_after(ASK_S):
             await (await anyio.connect_tcp(*parse_address(address))).aclose()
-    except OSError:
+    except (OSError, UnicodeError):
         return ""
     try:
         status = await ask(address, "status", timeout_s=ASK_S)

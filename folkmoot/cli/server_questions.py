@@ -162,6 +162,8 @@ async def conversation(
                 await secured.shake_hands()
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+    except UnicodeError as error:
+        raise ConnectionLost(f"{address} has no valid host name: {error}") from None
     except (OSError, anyio.BrokenResourceError) as error:
         raise ConnectionLost(f"{address}: {cause_of(error)}") from None
     async with stream:

@@ -63,7 +63,9 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
 
 def _replace(path: Path, data: bytes) -> None:
     new = path.with_name(f".{path.name}.new")
-    with new.open("wb") as written:
+    new.unlink(missing_ok=True)  # what a crash has left may be read-only, or a link
+    mode = 0o600 if path.exists() else 0o666  # private until it gets the mode of the old one
+    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as written:
         written.write(data)
         written.flush()
         os.fsync(written.fileno())

@@ -21,6 +21,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.client.resource import Fence
+from folkmoot.core.errors import UsageError
 
 FENCE = "Folkmoot-Fence"
 REVISION = "Folkmoot-Revision"
@@ -48,13 +49,21 @@ class Received:
     """Up to where the caller has seen the cluster: for `at_least=`."""
 
 
-NOTHING = Received()
-_RECEIVED: ContextVar[Received] = ContextVar("folkmoot_received", default=NOTHING)
+_RECEIVED: ContextVar[Received] = ContextVar("folkmoot_received")
 
 
 def received() -> Received:
-    """Return what came along with the request that is being answered."""
-    return _RECEIVED.get()
+    """Return what came along with the request that is being answered.
+
+    Raises UsageError outside of one: no grant would mean that nothing is fenced.
+    """
+    found = _RECEIVED.get(None)
+    if found is None:
+        raise UsageError(
+            "received() knows of no request here: wrap the application with wsgi() or asgi(), "
+            "and call received() before work is passed to another thread"
+        )
+    return found
 
 
 def headers(*, fence: Fence | None = None, revision: int = 0) -> dict[str, str]:

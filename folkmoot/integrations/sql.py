@@ -22,7 +22,7 @@ import sys
 from typing import Any
 
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import Fenced, UsageError
+from folkmoot.core.errors import ConditionFailed, Fenced, UsageError
 from folkmoot.integrations.fencing import token_of
 
 TABLE = (
@@ -42,6 +42,7 @@ _BEGIN_ON_MYSQL = (
     "INSERT INTO folkmoot_fences (name, token, writes) VALUES ({}, {}, 0) "
     "ON DUPLICATE KEY UPDATE writes = writes"
 )
+_WRITES = "SELECT writes FROM folkmoot_fences WHERE name = {} AND token <= {}"
 _MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
 """Names of its dialects and its drivers."""
 _MYSQL_IN_TRANSACTION = 1
@@ -51,7 +52,7 @@ _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
 
 def create_table(connection: Any) -> None:
     """Make the table of the tokens."""
-    _execute(_checked(connection), TABLE)
+    _execute(_connection_of(connection), TABLE)
 
 
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
@@ -60,15 +61,18 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
     `grant` is what is held, or its token. Raises Fenced, and nothing of the transaction may be
     committed then: roll it back, as `with connection:` does. Raises UsageError where there is no
     transaction, since the row would protect nothing, or where the driver does not say.
+
+    Call it first: what was read before is not protected. On MySQL it raises ConditionFailed (roll
+    back, and repeat) where an earlier read would keep the last holder's writes from being seen.
     """
     if not isinstance(name, str):
         raise UsageError(f"{name!r} is no name: give that of the lock, as a text")
-    token, connection = token_of(grant), _checked(connection)
-    if _is_mysql(connection):  # an UPDATE that finds no row would lock out the names around it
-        _execute(connection, _BEGIN_ON_MYSQL, name, token)
+    token, connection = token_of(grant), _connection_of(connection)
+    if _is_mysql(connection):
+        _lock_on_mysql(connection, name, token)
     update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
     for statement in (update, insert, update):  # again: a smaller token may have just made the row
-        rows = _execute(connection, *statement)
+        rows = _execute(connection, *statement).rowcount
         if rows < 0:
             raise _unknown_driver(connection, "how many rows a statement has changed")
         if rows:
@@ -82,7 +86,20 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
         )
 
 
-def _checked(connection: Any) -> Any:
+def _lock_on_mysql(connection: Any, name: str, token: int) -> None:
+    """Lock the row, and make sure that this transaction sees what the last holder has written."""
+    # An UPDATE that finds no row would lock out the names around it.
+    _execute(connection, _BEGIN_ON_MYSQL, name, token)
+    # Under REPEATABLE READ, plain reads see the database as it was at the first of them.
+    latest = _execute(connection, f"{_WRITES} FOR UPDATE", name, token).fetchall()
+    if latest and latest != _execute(connection, _WRITES, name, token).fetchall():
+        raise ConditionFailed(
+            f"{name!r}: this transaction began to read before the last holder committed, and "
+            "would not see its writes: roll back, take all locks, and call fence() first"
+        )
+
+
+def _connection_of(connection: Any) -> Any:
     """Return the one connection that statements go to. Raises UsageError if it is an async one."""
     connection = getattr(connection, "driver_connection", connection)  # `engine.raw_connection()`
     if inspect.iscoroutinefunction(getattr(connection, "commit", None) or connection.close):
@@ -98,22 +115,22 @@ def _checked(connection: Any) -> Any:
     return connection
 
 
-def _execute(connection: Any, statement: str, *values: object) -> int:
-    """Execute a statement with a value for each `{}`; return how many rows it has changed."""
+def _execute(connection: Any, statement: str, *values: object) -> Any:
+    """Execute a statement with a value for each `{}`; return its cursor."""
     if _is_sqlalchemy(connection):
         from sqlalchemy import text
 
         # A name for each place: PostgreSQL would deduce two types for one that is used twice.
         named = {f"value{place}": value for place, value in enumerate(values)}
         statement = statement.format(*(f":{name}" for name in named))
-        return int(connection.execute(text(statement), named).rowcount)
+        return connection.execute(text(statement), named)
     styles = (getattr(sys.modules.get(one), "paramstyle", None) for one in _libraries(connection))
     mark = _MARKS.get(next(filter(None, styles), "format"))  # Django's say nothing
     if mark is None:
         raise UsageError(f"{connection!r} is not known here: use it through SQLAlchemy")
     cursor = connection.cursor()
     cursor.execute(statement.replace("{}", mark), values)
-    return int(cursor.rowcount)
+    return cursor
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -303,6 +303,11 @@ class Delivery(Message[V], Generic[V]):
     _consumer: Consumer[V] = attrs.field(repr=False, eq=False)
     _token: int = attrs.field(repr=False, eq=False)
 
+    @property
+    def fence(self) -> tuple[int, int]:
+        """For `fence=message`: the write is refused if the cursor was lost since this came."""
+        return self._consumer.fence[0], self._token
+
     async def ack(self) -> None:
         """Acknowledge it, and all before it: they will not come again.
 

@@ -53,6 +53,11 @@ class Delivery(Message[V], Generic[V]):
     _cluster: ClusterBase = attrs.field(repr=False, eq=False)
     _async: topic.Delivery[V] = attrs.field(repr=False, eq=False, alias="counterpart")
 
+    @property
+    def fence(self) -> tuple[int, int]:
+        """For `fence=message`: the write is refused if the cursor was lost since this came."""
+        return self._async.fence
+
     def ack(self) -> None:
         """Acknowledge it, and all before it: they will not come again.
 

@@ -9,7 +9,7 @@ import click
 import pytest
 
 from folkmoot.cli import blocked_output
-from folkmoot.cli.blocked_output import STDERR, written_by_thread
+from folkmoot.cli.blocked_output import STDERR, STDOUT, written_by_thread
 
 
 @pytest.mark.parametrize(("padding", "kept"), [(11, 1 << 14), (1 << 18, 4)])
@@ -52,6 +52,23 @@ def test_what_was_written_makes_room_again(monkeypatch: pytest.MonkeyPatch) -> N
     written = threading.Semaphore(0)
     monkeypatch.setattr(blocked_output, "_write_all", lambda *_: written.release())
     with written_by_thread(STDERR):
+        monkeypatch.setattr(blocked_output, "WAITING_BYTES_MAX", 10)
         for _ in range(3):
-            sys.stderr.write("x" * blocked_output.WAITING_BYTES_MAX)
+            sys.stderr.write("x" * 10)
             assert written.acquire(timeout=10)
+
+
+def test_files_and_other_pipes_are_left_alone(capfd: pytest.CaptureFixture[str]) -> None:
+    near, far = os.pipe()
+    with (
+        open(near),
+        open(far, "w") as pipe,
+        open(STDOUT, "w", closefd=False) as file,
+        written_by_thread(STDOUT) as output,
+    ):
+        sys.stdout.write("printed")
+        for stream in (pipe, file):
+            sys.stdout = stream
+            output.replace_bypasses()
+            assert sys.stdout is stream
+    assert capfd.readouterr().out == "printed"

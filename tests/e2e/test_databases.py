@@ -234,3 +234,25 @@ def test_a_transaction_may_be_begun_under_autocommit(url: URL) -> None:
 
     by_dbapi(url, sql.create_table)
     by_dbapi(url, work, isolation_level="AUTOCOMMIT")
+
+
+@pytest.mark.parametrize("transact", [by_session, by_dbapi, by_async_session])
+@pytest.mark.parametrize("driver", ["mysql+pymysql"])
+def test_a_transaction_that_cannot_see_the_last_holder_is_refused(
+    url: URL, transact: Transact
+) -> None:
+    """Reproduces an update that was lost under lock and fence, without any fault."""
+
+    def work(connection: Any) -> None:
+        fencing(1, "another")(connection)  # which reads, and so fixes the snapshot
+        by_connection(url, fencing(token))
+        with pytest.raises(folkmoot.Fenced):
+            fencing(token - 1)(connection)
+        with pytest.raises(folkmoot.ConditionFailed, match="would not see its writes"):
+            fencing(token + 1)(connection)
+
+    by_connection(url, sql.create_table)
+    own = url.set(drivername="mysql+aiomysql") if transact is by_async_session else url
+    for token in (5, 9):  # the row is new; it was there
+        transact(own, work)
+        transact(own, fencing(token + 1))

@@ -203,6 +203,17 @@ def test_a_writer_that_dies_does_not_let_old_tokens_in(
     assert (tmp_path / "report").stat().st_mode & 0o777 == 0o600
 
 
+def test_new_content_is_private_and_follows_no_link(tmp_path: Path) -> None:
+    for name in ("report", "other"):
+        files.write(tmp_path / name, b"old", 1)
+    new = tmp_path / ".report.new"
+    new.symlink_to("other")
+    with mock.patch("shutil.copymode", side_effect=SystemExit), pytest.raises(SystemExit):
+        files.write(tmp_path / "report", b"secret", 2)
+    assert (tmp_path / "other").read_bytes() == b"old"
+    assert new.stat().st_mode & 0o777 == 0o600
+
+
 def test_a_file_is_replaced_by_rising_tokens_only(tmp_path: Path) -> None:
     path = tmp_path / "report"
     files.write(path, b"one", Held(3))
@@ -387,7 +398,8 @@ def test_services_tell_each_other(ask: Callable[[dict[str, str]], http.Received]
     assert ask({}) == http.Received(None, 0)
     for wrong in ("", "5", "1:2:3", "1:-2", "x:y"):
         assert ask({http.FENCE: wrong, http.REVISION: "no"}) == http.Received(NOBODYS, 0)
-    assert http.received() == http.Received()
+    with pytest.raises(folkmoot.UsageError, match="no request"):
+        http.received()
 
 
 async def _refused() -> None:

@@ -237,7 +237,7 @@ class Journal:
         session.untold.append((name, happening))
         self._untold.append(session)
         if len(self._untold) > UNTOLD_MAX:
-            del self._untold.popleft().untold[-1:]
+            del self._untold.popleft().untold[-1:]  # of the oldest session, unless all was told
 
     def report(self, report: LossReport) -> None:
         """Add what somebody says of a session that has ended."""
@@ -254,6 +254,7 @@ class Journal:
         found = self._by_name.get(name, [])
         happenings = [one for one in found[:-NAME_MAX] if one[2] not in ROUTINE]
         happenings += found[-NAME_MAX:]
+        happenings.sort(key=lambda one: one[1])  # a loss may be reported late
         sessions = {happening[3] for happening in happenings}
         return {
             "since": self.unix(self._since) if self._since else 0,

@@ -45,7 +45,7 @@ _open = cache(folkmoot.sync.open)
 def transaction(
     name: str, *, timeout: Duration | None = None, using: str | None = None
 ) -> Iterator[folkmoot.sync.Grant]:
-    """Hold a lock around a transaction, which is committed only if nobody had the lock since.
+    """Hold a lock around a transaction, which is committed unless a later holder has fenced.
 
     The table of `folkmoot.integrations.sql` has to be there. Raises as `hold` does, and
     Fenced: all is rolled back then. Raises RuntimeError in another transaction, which would end

@@ -156,3 +156,11 @@ def test_what_closed_sessions_have_left_is_bounded(monkeypatch: pytest.MonkeyPat
     for session in (7, 9):
         kept.report(LossReport(session, 0, "unserved", 0, ""))
     assert [name for name in "abcdefg" if kept.explain(name)["happenings"]] == [*"cdefg"]
+
+
+def test_a_late_report_takes_its_place_in_time() -> None:
+    kept = Journal()
+    closed(kept, 7, "a")
+    note(kept, "a", 50)
+    kept.report(LossReport(7, 0, "unserved", 0, ""))
+    assert [one[1] for one in kept.explain("a")["happenings"]] == [31, 50]

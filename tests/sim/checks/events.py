@@ -40,7 +40,7 @@ class EventsOnceInOrder(Checker):
     of_ended: dict[int, set[int]] = attrs.field(factory=dict)
     """Session -> positions of events whose resource was deleted since. Where the session overflows
     they are dropped without a resync: there is nothing to look at anew, and the watch ends.
-    The same where it breaks in the entry of the resync, which is taken back then.
+    The same where it breaks in the entry of the resync, which is taken back then, or before it.
     """
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
     """(session, resource) -> positions of its events."""
@@ -53,7 +53,9 @@ class EventsOnceInOrder(Checker):
                 for event in events:
                     resource_id, kind, payload = unpack(event)
                     positions = self._positions.setdefault((session, resource_id), [])
-                    has_ended = kind == "deleted" or (kind == "broken" and _lacks_a_resync(step))
+                    has_ended = kind == "deleted" or (
+                        kind == "broken" and _lacks_a_resync(step, session, resource_id)
+                    )
                     if has_ended and self.world.options.small_limits:
                         self.of_ended.setdefault(session, set()).update(positions)
                     positions.append(len(stream))
@@ -116,7 +118,10 @@ class EventsOnceInOrder(Checker):
                 )
 
 
-def _lacks_a_resync(step: Step) -> bool:
-    """Whether a batch has made more resyncs than its sessions are left with."""
+def _lacks_a_resync(step: Step, session_id: int, resource_id: int) -> bool:
+    """Whether one is still owed for this resource, or the batch has made more than are left."""
+    session = step.multiplexer.sessions.get(session_id)
+    if session is not None and resource_id in session.events.lost:
+        return True
     left = (one for batches in step.events.values() for _, events in batches for one in events)
     return step.applied.resyncs > sum(unpack(one)[1] == "resync" for one in left)
