@@ -37,10 +37,11 @@ class EventsOnceInOrder(Checker):
 
     ended: set[int] = attrs.field(factory=set)
     """Sessions that have ended: they are still given their answers, but no more events."""
-    of_ended: dict[int, set[int]] = attrs.field(factory=dict)
+    droppable: dict[int, set[int]] = attrs.field(factory=dict)
     """Session -> positions of events whose resource was deleted since. Where the session overflows
     they are dropped without a resync: there is nothing to look at anew, and the watch ends.
-    The same where it breaks in the entry of the resync, which is taken back then, or before it.
+    The same where it breaks in the entry of the resync, which is taken back then.
+    Also those of a resource whose resync waits for a batch with room.
     """
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
     """(session, resource) -> positions of its events."""
@@ -53,16 +54,19 @@ class EventsOnceInOrder(Checker):
                 for event in events:
                     resource_id, kind, payload = unpack(event)
                     positions = self._positions.setdefault((session, resource_id), [])
-                    has_ended = kind == "deleted" or (
-                        kind == "broken" and _lacks_a_resync(step, session, resource_id)
-                    )
+                    has_ended = kind == "deleted" or (kind == "broken" and _lacks_a_resync(step))
                     if has_ended and self.world.options.small_limits:
-                        self.of_ended.setdefault(session, set()).update(positions)
+                        self.droppable.setdefault(session, set()).update(positions)
                     positions.append(len(stream))
                     stream.append((index, kind, payload))
                     if kind == "resync":
                         self.world.trace.count("resyncs")
                         self.cut_index[session] = index
+        for session in self.published.keys() - self.ended:
+            found = step.multiplexer.sessions.get(session)
+            for resource_id in () if found is None else found.events.lost:
+                dropped = self._positions.get((session, resource_id), ())
+                self.droppable.setdefault(session, set()).update(dropped)
 
     def event(self, client: SimClient, event: Event) -> None:
         session = client.session_id
@@ -82,7 +86,7 @@ class EventsOnceInOrder(Checker):
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         while at < len(stream) and stream[at] != got:
             index, kind, _ = stream[at]
-            may_be_gone = index < cut_index or at in self.of_ended.get(session, ())
+            may_be_gone = index < cut_index or at in self.droppable.get(session, ())
             if not may_be_gone or kind in KEPT or kind == "resync":
                 break
             at += 1
@@ -118,10 +122,7 @@ class EventsOnceInOrder(Checker):
                 )
 
 
-def _lacks_a_resync(step: Step, session_id: int, resource_id: int) -> bool:
-    """Whether one is still owed for this resource, or the batch has made more than are left."""
-    session = step.multiplexer.sessions.get(session_id)
-    if session is not None and resource_id in session.events.lost:
-        return True
+def _lacks_a_resync(step: Step) -> bool:
+    """Whether a batch has made more resyncs than its sessions are left with."""
     left = (one for batches in step.events.values() for _, events in batches for one in events)
     return step.applied.resyncs > sum(unpack(one)[1] == "resync" for one in left)
