@@ -132,16 +132,17 @@ async def test_one_that_was_killed_comes_back_by_the_snapshot_whenever_it_is_kil
         away.kill()
         await fill(servers.url, 1000, "second")
         await trimmed_beyond(leader, last["last_index"])
-        for moment in (0.3, 0.6):
-            away.start()
-            await received(away, moment)
-            away.kill()
         away.start()
-        found = await until(away, share)
-        assert share(found) > 0.5, "it went on with what it had"
+        await until(away, share)  # early: the transfer goes on while the command line starts
         row = await row_of(leader, away)
         assert re.fullmatch(r"snapshot \d+% of .* MiB", row["catching_up"])
         assert row["snapshot"]["phase"] == "receiving"
+        for moment in (0.3, 0.6):
+            await received(away, moment)
+            away.kill()
+            away.start()
+        found = await until(away, share)
+        assert share(found) > 0.5, "it went on with what it had"
         await until(away, lambda s: s["receiving"] and s["receiving"]["phase"] != "receiving")
         away.kill()  # while it restores, or is just about to go over
         away.start()
