@@ -9,6 +9,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -256,3 +257,29 @@ def test_a_transaction_that_cannot_see_the_last_holder_is_refused(
     for token in (5, 9):  # the row is new; it was there
         transact(own, work)
         transact(own, fencing(token + 1))
+
+
+DJANGO = """
+import sys, pymysql, pytest, folkmoot
+pymysql.install_as_MySQLdb()
+from django.conf import settings
+from django.db import connections, transaction
+from folkmoot.integrations import sql
+
+one = {"ENGINE": "django.db.backends.mysql", "HOST": "127.0.0.1", "PORT": sys.argv[1]}
+one |= {"NAME": "test", "USER": "me", "OPTIONS": {"isolation_level": "repeatable read"}}
+settings.configure(DATABASES={"default": one, "other": dict(one)})
+with transaction.atomic():
+    sql.fence(connections["default"], "a", 1)
+    with transaction.atomic("other"):
+        sql.fence(connections["other"], "b", 5)
+    with pytest.raises(folkmoot.ConditionFailed, match="would not see"):
+        sql.fence(connections["default"], "b", 6)
+"""
+
+
+@pytest.mark.parametrize("driver", ["mysql+pymysql"])
+def test_mysql_is_recognised_behind_django(url: URL) -> None:
+    """In a process of its own, since Django's settings are global."""
+    by_connection(url, sql.create_table)
+    subprocess.run([sys.executable, "-c", DJANGO, str(url.port)], check=True)
