@@ -41,7 +41,12 @@ PORTIONS: Bounds = {
     "core.sorted_keys": {"_BUCKET": (2, 4)},
     "core.state.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
     "core.state.entry_frame": {"DUE_MAX": FEW},
-    "core.state.journal": {"NAME_MAX": (2, 4), "HAPPENINGS_MAX": (8,), "ENDED_MAX": (10,)},
+    "core.state.journal": {
+        "NAME_MAX": (2, 4),
+        "HAPPENINGS_MAX": (8,),
+        "ENDED_MAX": (10,),
+        "UNTOLD_MAX": FEW,
+    },
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
     "primitives._grant_queue": {"WALKED_MAX": FEW},
     "primitives._held_machine": {"GRANTED_MAX": FEW},

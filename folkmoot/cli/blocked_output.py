@@ -77,13 +77,14 @@ class OutputThread(io.RawIOBase):
         return io.TextIOWrapper(self, "utf-8", "backslashreplace", write_through=True)
 
     def replace_bypasses(self) -> None:
-        """Replace the streams of `sys` and of log handlers that write to our pipe directly."""
+        """Replace the streams of `sys` and of log handlers that write past this thread."""
         loggers = (logging.root, *logging.root.manager.loggerDict.values())
         places = [(one, "stream") for logger in loggers for one in getattr(logger, "handlers", ())]
         for owner, name in [*((sys, name) for name in STREAMS.values()), *places]:
             stream = getattr(owner, name, None)
             with suppress(OSError, ValueError, AttributeError):  # closed, or cannot be replaced
-                if self._is_bypass(stream):
+                # A handler keeps its file: it may rotate it, and catches the errors of a full disk.
+                if self._is_bypass(stream) and (owner is sys or not stream.seekable()):
                     self._replaced.append(stream)
                     setattr(owner, name, self.text_stream())
                     stream.flush()
@@ -92,7 +93,6 @@ class OutputThread(io.RawIOBase):
         return (
             isinstance(stream, io.TextIOWrapper)
             and not isinstance(stream.buffer, OutputThread)
-            and not stream.seekable()  # a file has no reader to wait for, and may be rotated
             and os.path.sameopenfile(stream.fileno(), self._descriptor)
         )
 

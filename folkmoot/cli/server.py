@@ -28,6 +28,7 @@ from folkmoot.cli.options import CliCommand, Options
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
+    from folkmoot.cli.blocked_output import OutputThread
     from folkmoot.core.config import NodeConfig
     from folkmoot.core.state.machine import Machine
     from folkmoot.node import Node
@@ -149,7 +150,7 @@ def server(
         errors.replace_bypasses()
         printed.replace_bypasses()
         start_logging(log_level)
-        arguments = config, kinds, options.config, errors.finish
+        arguments = config, kinds, options.config, (errors, printed)
         try:
             return anyio.run(serve, *arguments, backend_options={"use_uvloop": has_uvloop()})
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
@@ -286,7 +287,7 @@ async def serve(
     config: NodeConfig,
     machines: Sequence[type[Machine]],
     config_file: str | None,
-    flush_log: Callable[[], None],
+    outputs: Sequence[OutputThread],
 ) -> int:
     """Run the node until it is told to stop or has to. Raises what stopped it."""
     import anyio
@@ -303,7 +304,7 @@ async def serve(
             _log_start(node)
             tasks.start_soon(_log_changes, node)
             tasks.start_soon(keep_giving_back)
-            tasks.start_soon(_stop_on_signal, node, flush_log)
+            tasks.start_soon(_stop_on_signal, node, outputs)
             await node.wait_stopped()
             tasks.cancel_scope.cancel()
     except Exception as error:
@@ -367,7 +368,7 @@ async def _draw(node: Node) -> None:
         bars.close()
 
 
-async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
+async def _stop_on_signal(node: Node, outputs: Sequence[OutputThread]) -> None:
     import anyio
 
     from folkmoot.cli.blocked_output import flush_log_handlers
@@ -381,7 +382,8 @@ async def _stop_on_signal(node: Node, flush_log: Callable[[], None]) -> None:
                 if stopping:
                     log.warning("%s again: stopping at once", signal.Signals(number).name)
                     flush_log_handlers()
-                    flush_log()
+                    for output in outputs:
+                        output.finish()
                     os._exit(128 + number)
                 stopping = True
                 log.info("%s: stopping", signal.Signals(number).name)

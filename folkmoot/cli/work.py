@@ -6,6 +6,7 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -291,12 +292,29 @@ def dead(
         if missing:
             raise Absent(f"{', '.join(map(str, missing))}: no such item has failed for good")
         found = [one for one in found if one.id in ids or not ids]
-        for one in found if retry or discard else ():
-            await (items.retry if retry else items.discard)(one, timeout=options.timeout)
-            options.applied = "yes" if one is found[-1] else "maybe"
+        if retry:
+            return await _change_each(options, found, items.retry)
+        if discard:
+            return await _change_each(options, found, partial(items.discard, if_dead=True))
         return found
 
     return _list(options, name, codec, use)
+
+
+async def _change_each(
+    options: Options, items: list[QueueItem[bytes]], change: Callable[..., Awaitable[int]]
+) -> list[QueueItem[bytes]]:
+    """Retry or discard dead items; return those that were still dead when their turn came."""
+    changed = []
+    for item in items:
+        if await change(item, timeout=options.timeout):
+            changed.append(item)
+            options.applied = "maybe"
+        else:
+            options.notice(f"item {item.id} was just retried or discarded by somebody else")
+    if changed:
+        options.applied = "yes"
+    return changed
 
 
 def _list(

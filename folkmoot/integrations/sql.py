@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+from contextlib import suppress
 from typing import Any
 
 from folkmoot.core.client.resource import Fence
@@ -43,6 +44,7 @@ _BEGIN_ON_MYSQL = (
     "ON DUPLICATE KEY UPDATE writes = writes"
 )
 _WRITES = "SELECT writes FROM folkmoot_fences WHERE name = {} AND token <= {}"
+_GREATEST = "SELECT token FROM folkmoot_fences WHERE name = {}"
 _MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
 """Names of its dialects and its drivers."""
 _MYSQL_IN_TRANSACTION = 1
@@ -78,12 +80,23 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
         if rows:
             break
     else:
-        raise Fenced(f"{name!r}: a greater token than {token} has written here")
+        raise _too_late(connection, name, token)
     if not _is_in_transaction(connection):
         raise UsageError(
             f"{name!r}: {connection!r} commits each statement by itself: fence() protects what is "
             "in one transaction with it (Django: transaction.atomic())"
         )
+
+
+def _too_late(connection: Any, name: str, token: int) -> Fenced:
+    latest = f"{_GREATEST} FOR UPDATE" if _is_mysql(connection) else _GREATEST
+    greater = "a greater token"
+    with suppress(LookupError, TypeError):  # the application may have rows made as it likes
+        greater = f"token {_execute(connection, latest, name).fetchall()[0][0]}"
+    return Fenced(
+        f"{name!r}: {greater} has written here, above {token}: roll back. If each new holder is "
+        "refused, the row is from another lock or cluster: see docs/fencing.md"
+    )
 
 
 def _lock_on_mysql(connection: Any, name: str, token: int) -> None:

@@ -374,11 +374,19 @@ class Queue(Proxy, Generic[V]):
         return await self._write(QueueMachine.retry, number, **options)
 
     async def discard(
-        self, item: QueueItem[V] | int | None = None, **options: Unpack[WriteOptions]
+        self,
+        item: QueueItem[V] | int | None = None,
+        *,
+        if_dead: bool = False,
+        **options: Unpack[WriteOptions],
     ) -> int:
-        """Forget an item that nobody works on, or all dead ones; return how many."""
+        """Forget an item that nobody works on, or all dead ones; return how many.
+
+        With `if_dead`, an item stays if somebody has retried it since `dead()` listed it.
+        """
         number = item.id if isinstance(item, QueueItem) else item
-        return await self._write(QueueMachine.discard, number, **options)
+        condition = (True,) if if_dead else ()  # servers of 0.2.0 do not have the parameter
+        return await self._write(QueueMachine.discard, number, *condition, **options)
 
     async def limit(
         self,

@@ -1555,10 +1555,17 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         return self._run(lambda: self._async.retry(item, **options))
 
     def discard(
-        self, item: QueueItem[V] | int | None = None, **options: Unpack[WriteOptions]
+        self,
+        item: QueueItem[V] | int | None = None,
+        *,
+        if_dead: bool = False,
+        **options: Unpack[WriteOptions],
     ) -> int:
-        """Forget an item that nobody works on, or all dead ones; return how many."""
-        return self._run(lambda: self._async.discard(item, **options))
+        """Forget an item that nobody works on, or all dead ones; return how many.
+
+        With `if_dead`, an item stays if somebody has retried it since `dead()` listed it.
+        """
+        return self._run(lambda: self._async.discard(item, if_dead=if_dead, **options))
 
     def limit(
         self,

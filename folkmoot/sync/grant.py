@@ -591,7 +591,7 @@ def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:
     return call
 
 
-def _has_run(function: Callable[..., Any], answer: R) -> R:
+def finished_answer(function: Callable[..., Any], answer: R) -> R:
     """Return a function's answer. Raises where its body is yet to run, without the grant."""
     if isawaitable(answer) and not (asyncio.isfuture(answer) and answer.done()):
         if iscoroutine(answer):
@@ -628,7 +628,7 @@ def call_under(
                 answer = function(term)
             finally:
                 term._body.leave(entered)  # noqa: SLF001
-            return _has_run(function, answer)
+            return finished_answer(function, answer)
 
         holding.end_body()  # not this task runs it, but the thread
         holding.begin_body(call.caller)
@@ -717,7 +717,7 @@ def exclusive(
                 raise
             try:
                 with grant:
-                    return _has_run(function, function(*args, **options))
+                    return finished_answer(function, function(*args, **options))
             except BaseException:  # Ctrl-C, perhaps, as it was entered
                 _give_back(grant)
                 raise

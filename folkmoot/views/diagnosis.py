@@ -51,10 +51,13 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def of_voters(count: int, down: int = 0) -> Finding:
-    """Judge how many members vote. That some are `down` is a finding of its own."""
+    """Judge how many members vote. A minority that is `down` is a finding of its own."""
+    if 2 * down >= count > 0:
+        text = f"{count}, of which {down} do not answer: the others are no majority"
+        return Finding(State.CRITICAL, "voters", text, "Start them, or check the network to them.")
     text = f"{count}, of which {(count - 1) // 2} may fail"
     if down:
-        text = f"{count}, of which {down} down; {max((count - 1) // 2 - down, 0)} more may fail"
+        text = f"{count}, of which {down} down; {(count - 1) // 2 - down} more may fail"
     return judged("voters", text, "Run three or five.", warns=count < 3 or count % 2 == 0)
 
 

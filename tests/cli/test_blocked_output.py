@@ -1,9 +1,11 @@
 """Standard error that is written by a thread."""
 
+import logging
 import os
 import sys
 import threading
 from types import SimpleNamespace
+from unittest import mock
 
 import click
 import pytest
@@ -58,7 +60,7 @@ def test_what_was_written_makes_room_again(monkeypatch: pytest.MonkeyPatch) -> N
             assert written.acquire(timeout=10)
 
 
-def test_files_and_other_pipes_are_left_alone(capfd: pytest.CaptureFixture[str]) -> None:
+def test_log_files_and_other_pipes_are_left_alone(capfd: pytest.CaptureFixture[str]) -> None:
     near, far = os.pipe()
     with (
         open(near),
@@ -67,8 +69,8 @@ def test_files_and_other_pipes_are_left_alone(capfd: pytest.CaptureFixture[str])
         written_by_thread(STDOUT) as output,
     ):
         sys.stdout.write("printed")
-        for stream in (pipe, file):
-            sys.stdout = stream
+        sys.stdout, handler = pipe, logging.StreamHandler(file)
+        with mock.patch.object(logging.root, "handlers", [handler]):
             output.replace_bypasses()
-            assert sys.stdout is stream
+        assert (sys.stdout, handler.stream) == (pipe, file)
     assert capfd.readouterr().out == "printed"

@@ -223,3 +223,5 @@ def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> No
         TypedValues.like("", [b'"text"']).instead_of("k", data).parse(b"hello", None)
     with pytest.raises(UsageError, match="holds lists"):
         TypedValues.like("", [data]).parse(b"hello", None)
+    with pytest.raises(UsageError, match="holds objects"):
+        TypedValues.like("", [b'{"a":' * depth + b"1" + b"}" * depth]).parse(b"hello", None)

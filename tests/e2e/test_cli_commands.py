@@ -339,6 +339,27 @@ def test_items_are_worked_on_by_commands(run: Run) -> None:
     assert run("queue", "work", "q", "--once", "--timeout", "0", "--", "true").code == 75
 
 
+@pytest.mark.parametrize("option", ["--discard", "--retry"])
+def test_a_dead_item_that_another_has_just_retried_is_left_alone(
+    run: Run, monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    name, dead = f"race{option}", Queue.dead
+    for value in ("first", "second"):
+        run("queue", "put", name, value)
+    run("queue", "work", name, "--timeout", "0.2", "--retry-delay", "0", "--", "false")
+
+    async def overtaken(items: Queue[bytes], **options: Any) -> Any:
+        found = await dead(items, **options)
+        await items.retry(found[0])
+        return found
+
+    monkeypatch.setattr(Queue, "dead", overtaken)
+    done = run("queue", "dead", name, option)
+    assert "first" in run("queue", "next", name).out
+    assert [line.split("\t")[1] for line in done.out.splitlines()] == ["second"]
+    assert "retried or discarded by somebody else" in done.err
+
+
 @pytest.mark.parametrize(
     ("codec", "values"), [("json", ["5", "12"]), ("bytes", ["a", "abc", "1.10"])]
 )
@@ -744,9 +765,9 @@ def test_a_change_that_fails_halfway_says_so(run: Run, monkeypatch: pytest.Monke
     run("queue", "work", "half", "--timeout", "0.2", "--retry-delay", "0", "false")
     discard = Queue.discard
 
-    async def once(*args: Any, **options: Any) -> None:
-        await discard(*args, **options)
+    async def once(*args: Any, **options: Any) -> int:
         monkeypatch.setattr(Queue, "discard", unavailable)
+        return await discard(*args, **options)
 
     monkeypatch.setattr(Queue, "discard", once)
     for code, applied in ((ExitCode.OUTCOME_UNKNOWN, "maybe"), (ExitCode.UNAVAILABLE, "no")):

@@ -280,6 +280,20 @@ def test_a_second_signal_stops_a_server_at_once_and_is_logged(
     assert "again: stopping at once" in (tmp_path / "own.log").read_text()
 
 
+def test_a_second_signal_does_not_lose_what_was_printed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)
+    prints = "os.dup2(2, 1); h = logging.Handler(); h.flush = lambda: print('last words')"
+    slow = "import time; os.write = lambda n, b, w=os.write: n == 1 and time.sleep(0.1) or w(n, b)"
+    machine = with_machine(tmp_path, monkeypatch, f"{prints}; {slow}")
+    with server(layout(tmp_path), machine) as process:
+        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
+            process.send_signal(number)
+        assert "last words" in process.communicate(timeout=30)[1]
+
+
 def knock(config: Path, role: str) -> None:
     """Say HELLO at the members' port, and wait for the refusal."""
     (member,) = tomllib.loads(config.read_text())["members"]
@@ -319,6 +333,9 @@ AT_IMPORT = {
     "detached": "import io, sys; sys.stderr = io.TextIOWrapper(sys.stderr.detach())",
     "the original": "import sys; logging.basicConfig(level='INFO', stream=sys.__stderr__)",
     "by its path": "logging.basicConfig(level='INFO', filename='/dev/stderr')",
+    "print to a full disk": "import sys; os.dup2(os.open('/dev/full', os.O_WRONLY), 1); "
+    "sys.stdout = open(1, 'w', 1); h = logging.Handler(); h.emit = print; "
+    "logging.getLogger('folkmoot').addHandler(h)",
     "print": "import os; os.dup2(2, 1); h = logging.Handler(); "
     "h.emit = lambda one: print(one, flush=True); logging.getLogger('folkmoot').addHandler(h)",
 }

@@ -4,6 +4,7 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import django
@@ -88,3 +89,28 @@ def test_the_hooks_of_a_commit_run_though_the_lock_was_lost(table: str) -> None:
         with ThreadPoolExecutor(1) as pool:
             pool.submit(cluster().lock("hooked").break_lock).result()
     assert (balance(), cluster().counter("mails").get()) == (90, 1)
+
+
+def test_a_decorated_function_has_a_transaction_for_each_call(table: str) -> None:
+    @transaction("decorated")
+    def pay_and_tell(amount: int) -> float:
+        assert cluster().lock("decorated").describe().holder
+        pay(10)
+        return 100 / amount
+
+    assert pay_and_tell(10) == 10
+    with pytest.raises(ZeroDivisionError):
+        pay_and_tell(0)
+    assert balance() == 90
+
+
+def test_a_function_whose_body_would_run_after_the_transaction_is_refused(table: str) -> None:
+    def generator() -> Iterator[None]:
+        yield
+
+    async def coroutine() -> None: ...
+
+    for function in (generator, coroutine, contextmanager(generator)):
+        with pytest.raises(folkmoot.UsageError, match=r"generator|async def"):
+            transaction("late")(function)()
+    assert cluster().lock("late").describe().holder is None

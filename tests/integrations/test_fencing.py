@@ -56,7 +56,7 @@ def test_a_transaction_that_comes_too_late_changes_nothing(tmp_path: Path) -> No
             old.execute("UPDATE accounts SET balance = 95")
             sql.fence(old, "account", Held(7))
 
-    with pytest.raises(folkmoot.Fenced, match="'account': a greater token than 7"):
+    with pytest.raises(folkmoot.Fenced, match="'account': token 8 has written here, above 7"):
         come_too_late()
     with new:
         sql.fence(new, "account", 8)  # the same holder again
@@ -73,7 +73,7 @@ class ChangedRows:
 
     def __init__(self, cursor: sqlite3.Cursor) -> None:
         self._cursor = cursor
-        self.rowcount = 0
+        self.rowcount, self.fetchall = 0, cursor.fetchall
 
     def execute(self, statement: str, arguments: tuple[Any, ...] = ()) -> None:
         before = self._rows() if statement.startswith("UPDATE") else None
@@ -131,10 +131,11 @@ def test_a_name_is_a_text() -> None:
         sql.fence(None, None, 5)  # type: ignore[arg-type]
 
 
-def test_s3_is_asked_with_the_key_that_the_object_is_encrypted_with() -> None:
+@pytest.mark.parametrize("name", ["SSECustomerKey", "RequestPayer", "ExpectedBucketOwner"])
+def test_s3_is_asked_with_what_gives_access_to_the_object(name: str) -> None:
     client = mock.Mock(**{"head_object.return_value": {"Metadata": {}, "ETag": "1"}})
-    s3.put(client, "bucket", "key", b"5", 5, SSECustomerKey="secret", ContentType="text/plain")
-    client.head_object.assert_called_once_with(Bucket="bucket", Key="key", SSECustomerKey="secret")
+    s3.put(client, "bucket", "key", b"5", 5, ContentType="text/plain", **{name: "given"})
+    client.head_object.assert_called_once_with(Bucket="bucket", Key="key", **{name: "given"})
 
 
 class OwnSession(Session):
@@ -167,6 +168,22 @@ def test_sqlalchemy(kind: str) -> None:
     with pytest.raises(folkmoot.Fenced), open_it() as one:
         sql.fence(one, "a", Held(4))
     engine.dispose()
+
+
+def test_a_session_that_routes_is_fenced_where_it_writes() -> None:
+    primary, replica = (sqlalchemy.create_engine("sqlite://") for _ in range(2))
+
+    class Routing(Session):
+        def get_bind(self, *_: Any, clause: Any = None, **__: Any) -> sqlalchemy.Engine:
+            return primary if str(clause).startswith("UPDATE") else replica
+
+    with primary.begin() as connection:
+        sql.create_table(connection)
+        sql.fence(connection, "a", 5)
+    with Routing() as session, pytest.raises(folkmoot.Fenced):
+        sql.fence(session, "a", 4)
+    for engine in (primary, replica):
+        engine.dispose()
 
 
 @pytest.mark.parametrize("token", [0, -1, NOBODYS])

@@ -210,3 +210,11 @@ def test_an_item_that_makes_its_job_misuse_the_library_only_fails() -> None:
         await simulation.start(worker)
 
     simulate(main)
+
+
+def test_if_dead_spares_an_item_that_was_retried() -> None:
+    harness = queue(2)
+    bury(harness, 2)
+    harness.command(2, "retry", 1)
+    assert [harness.command(1, "discard", item, True) for item in (1, 2, 3)] == [0, 1, 0]
+    assert harness.command(1, "discard", 1) == 1

@@ -23,7 +23,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),
         ("retry", [number]),
-        ("discard", random.choice([[], [number], [number]])),
+        ("discard", random.choice([[], [number], [number, True]])),
         ("limit", [random.choice([None, 4, 6]), random.choice([None, 0, 2])]),
     ]
 

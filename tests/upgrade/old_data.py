@@ -35,6 +35,7 @@ PARTS = ("snapshot", "log")
 """Each resource is there twice: written before the backup, which compacts, and after it."""
 HOUR_S = 3600
 IS_SINCE_0_2 = not folkmoot.__version__.startswith("0.1.")
+IS_SINCE_0_3 = not folkmoot.__version__.startswith(("0.1.", "0.2."))
 
 
 class Tally(folkmoot.Machine):
@@ -114,6 +115,8 @@ async def _write_since_0_2(cluster: folkmoot.Cluster, part: str) -> None:
         pass
     async with jobs.take() as task:
         await task.fail(is_hopeless=True)
+    if IS_SINCE_0_3:
+        await jobs.discard((await jobs.next(1))[0], if_dead=True)
     async with cluster.transaction() as both:
         both.do(cluster.value(f"{part}/value").set, "set together")
         both.do(jobs.put, "put together")

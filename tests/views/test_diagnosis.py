@@ -19,7 +19,7 @@ def host(free: int | None, swap: int | None, may_swap: bool = True) -> Finding:
 
 
 RULES: dict[Callable[..., Finding], dict[tuple[Any, ...], int]] = {
-    diagnosis.of_voters: {(1,): 1, (3,): 0, (4,): 1},
+    diagnosis.of_voters: {(1,): 1, (3,): 0, (4,): 1, (3, 1): 0, (3, 2): 2, (4, 2): 2},
     diagnosis.of_descriptors: {(9, 10): 1, (10, 10): 0},
     diagnosis.of_space: {(9, 10): 2, (11, 10): 1, (10**9, 10): 0},
     diagnosis.of_syncs: {(1, 99, 0.5): 0, (1, 300, 0.5): 1, (30, 30, 0.5): 1, (300, 300, 0.5): 2},

@@ -547,8 +547,8 @@ class Client:
         if stood_s >= timeout_s / 3 and self.core.session.owns:
             logger.warning(
                 "the event loop stood still for %.1f s; after %g s locks and leaderships are lost. "
-                "Was the process not stopped, then something blocks: run that in a thread, with "
-                "anyio.to_thread.run_sync",
+                "Either the process was paused, or a call kept the GIL (run it in another "
+                "process), or async code blocked (run it with anyio.to_thread.run_sync)",
                 stood_s,
                 timeout_s,
                 extra={"folkmoot_event": "standstill", "folkmoot_seconds": stood_s},

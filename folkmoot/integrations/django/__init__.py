@@ -13,14 +13,19 @@ runleader` runs a command on one machine at a time.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from functools import cache
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from functools import cache, partial, wraps
+from typing import Any, ParamSpec, TypeVar
 
 import folkmoot.sync
 from folkmoot.core.errors import LockLost
 from folkmoot.core.types import Duration
 from folkmoot.integrations import sql
+from folkmoot.sync.grant import finished_answer
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 def cluster() -> folkmoot.sync.Cluster:
@@ -41,16 +46,47 @@ def url() -> str | None:
 _open = cache(folkmoot.sync.open)
 
 
-@contextmanager
 def transaction(
     name: str, *, timeout: Duration | None = None, using: str | None = None
-) -> Iterator[folkmoot.sync.Grant]:
+) -> FencedTransaction:
     """Hold a lock around a transaction, which is committed unless a later holder has fenced.
 
     The table of `folkmoot.integrations.sql` has to be there. Raises as `hold` does, and
     Fenced: all is rolled back then. Raises RuntimeError in another transaction, which would end
     after the lock. The hooks of `on_commit` run after the lock was given back.
     """
+    return FencedTransaction(partial(_locked_and_fenced, name, timeout, using))
+
+
+class FencedTransaction:
+    """What `transaction` returns: enter it once, or decorate a function with it."""
+
+    def __init__(
+        self, new_block: Callable[[], AbstractContextManager[folkmoot.sync.Grant]]
+    ) -> None:
+        self._new_block, self._block = new_block, new_block()
+
+    def __enter__(self) -> folkmoot.sync.Grant:
+        return self._block.__enter__()
+
+    def __exit__(self, *raised: Any) -> None:
+        self._block.__exit__(*raised)
+
+    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Give each call a transaction. That of a generator or an `async def` raises UsageError."""
+
+        @wraps(function)
+        def call(*args: P.args, **options: P.kwargs) -> R:
+            with self._new_block():
+                return finished_answer(function, function(*args, **options))
+
+        return call
+
+
+@contextmanager
+def _locked_and_fenced(
+    name: str, timeout: Duration | None, using: str | None
+) -> Iterator[folkmoot.sync.Grant]:
     from django.db import connections
     from django.db.transaction import atomic, on_commit
 
