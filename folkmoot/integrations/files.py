@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import fcntl
 import os
-import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from folkmoot.core.client.resource import Fence
@@ -40,7 +40,8 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
     on the disk when this returns.
     """
     token, path = token_of(grant), path.resolve()
-    mark = os.open(path.with_name(f".{path.name}.token"), os.O_RDWR | os.O_CREAT, 0o666)
+    flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+    mark = os.open(path.with_name(f".{path.name}.token"), flags, 0o666)
     try:
         _MARKS.add(mark)
         fcntl.flock(mark, fcntl.LOCK_EX)
@@ -68,12 +69,24 @@ def _replace(path: Path, data: bytes) -> None:
     with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as written:
         written.write(data)
         written.flush()
+        if path.exists():
+            _copy_access(path.stat(), written.fileno())
         os.fsync(written.fileno())
-    if path.exists():
-        shutil.copymode(path, new)
     new.replace(path)
     directory = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(directory)
     finally:
         os.close(directory)
+
+
+def _copy_access(old: os.stat_result, descriptor: int) -> None:
+    """Give the new file the group, permissions and owner of the old one, as far as we may."""
+    mode = old.st_mode & 0o777
+    with suppress(OSError):
+        os.fchown(descriptor, -1, old.st_gid)
+    if os.fstat(descriptor).st_gid != old.st_gid:
+        mode &= 0o707 | mode << 3  # our group gets no more than everybody has
+    os.fchmod(descriptor, mode)
+    with suppress(OSError):  # only root may
+        os.fchown(descriptor, old.st_uid, -1)

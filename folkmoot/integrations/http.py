@@ -49,7 +49,18 @@ class Received:
     """Up to where the caller has seen the cluster: for `at_least=`."""
 
 
-_RECEIVED: ContextVar[Received] = ContextVar("folkmoot_received")
+@attrs.define
+class _Request:
+    """Shared with the tasks that a request starts, which may live on and work for other callers."""
+
+    received: Received | None
+
+    def end(self) -> None:
+        """Let `received()` raise in those tasks, too."""
+        self.received = None
+
+
+_REQUEST: ContextVar[_Request] = ContextVar("folkmoot_request")
 
 
 def received() -> Received:
@@ -57,11 +68,12 @@ def received() -> Received:
 
     Raises UsageError outside of one: no grant would mean that nothing is fenced.
     """
-    found = _RECEIVED.get(None)
+    request = _REQUEST.get(None)
+    found = request.received if request else None
     if found is None:
         raise UsageError(
             "received() knows of no request here: wrap the application with wsgi() or asgi(), "
-            "and call received() before work is passed to another thread"
+            "and call received() before work is passed to another thread or task"
         )
     return found
 
@@ -81,15 +93,24 @@ def asgi(app: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
     """Wrap an ASGI application, so that `received()` answers in it."""
 
     async def wrapped(scope: dict[str, Any], receive: Any, send: Any) -> None:
-        given = {name.lower(): value.decode("latin-1") for name, value in scope.get("headers", ())}
-        fence, revision = (given.get(name.lower().encode()) for name in (FENCE, REVISION))
-        token = _RECEIVED.set(_read(fence, revision))
+        if scope.get("type") == "lifespan":  # no request, and the tasks that it starts have none
+            return await app(scope, receive, send)
+        request = _Request(_read(_header(scope, FENCE), _header(scope, REVISION)))
+        token = _REQUEST.set(request)
         try:
-            await app(scope, receive, send)
+            return await app(scope, receive, send)
         finally:
-            _RECEIVED.reset(token)
+            request.end()
+            _REQUEST.reset(token)
 
     return wrapped
+
+
+def _header(scope: dict[str, Any], name: str) -> str | None:
+    """Return a header of an ASGI request. Several of one name are joined, as under WSGI."""
+    wanted = name.lower().encode()
+    values = [value for key, value in scope.get("headers", ()) if key.lower() == wanted]
+    return b",".join(values).decode("latin-1") if values else None
 
 
 def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
@@ -99,9 +120,13 @@ def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
         fence, revision = (
             environ.get(f"HTTP_{name.upper().replace('-', '_')}") for name in (FENCE, REVISION)
         )
-        context = copy_context()
-        context.run(_RECEIVED.set, _read(fence, revision))
-        return _Body(context, context.run(app, environ, start_response))
+        context, request = copy_context(), _Request(_read(fence, revision))
+        context.run(_REQUEST.set, request)
+        try:
+            return _Body(context, context.run(app, environ, start_response))
+        except BaseException:
+            request.end()
+            raise
 
     return wrapped
 
@@ -122,9 +147,11 @@ class _Body:
 
     def close(self) -> None:
         """End the answer, as servers do."""
-        close = getattr(self._parts, "close", None)
-        if close is not None:
-            self._context.run(close)
+        try:
+            if hasattr(self._parts, "close"):
+                self._context.run(self._parts.close)
+        finally:
+            self._context[_REQUEST].end()
 
 
 def _read(fence: str | None, revision: str | None) -> Received:

@@ -47,6 +47,9 @@ _WRITES = "SELECT writes FROM folkmoot_fences WHERE name = {} AND token <= {}"
 _GREATEST = "SELECT token FROM folkmoot_fences WHERE name = {}"
 _MYSQL = frozenset({"mysql", "mariadb", "pymysql", "MySQLdb"})
 """Names of its dialects and its drivers."""
+_NOT_MYSQL = frozenset({"sqlite3", "psycopg", "psycopg2", "pg8000"})
+_ROW_ON_MYSQL = "SELECT 1 FROM (SELECT 1 AS one) probe WHERE 1 = 0 /*! + 1 */"
+"""Only MySQL executes the comment, and so finds a row."""
 _MYSQL_IN_TRANSACTION = 1
 """A flag of the status that its server sends with each answer."""
 _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
@@ -180,10 +183,15 @@ def _is_sqlalchemy(connection: Any) -> bool:
 def _is_mysql(connection: Any) -> bool:
     if _is_sqlalchemy(connection):
         return connection.dialect.name in _MYSQL
-    of_django = getattr(connection, "vendor", None)
-    return not _MYSQL.isdisjoint([of_django, *_libraries(connection)])
+    if hasattr(connection, "vendor"):  # Django
+        return connection.vendor in _MYSQL
+    for library in _libraries(connection):
+        if library in _MYSQL or library in _NOT_MYSQL:
+            return library in _MYSQL
+    return bool(_execute(connection, _ROW_ON_MYSQL).fetchall())  # a wrapper may hide any driver
 
 
 def _libraries(connection: Any) -> list[str]:
     """Return where its class comes from, and those that this one is derived from."""
-    return [kind.__module__.partition(".")[0] for kind in type(connection).__mro__]
+    kinds = connection.__class__.__mro__  # not `type`: a proxy gives the class of what it wraps
+    return [kind.__module__.partition(".")[0] for kind in kinds]

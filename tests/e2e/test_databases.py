@@ -24,6 +24,7 @@ from sqlalchemy import URL, NullPool, create_engine, event, make_url, text
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
+from werkzeug.local import LocalProxy
 
 import folkmoot
 from folkmoot.cli.processes import free_ports
@@ -129,6 +130,19 @@ def by_dbapi(url: URL, work: Work, **options: Any) -> None:
     by_pool(url, lambda pooled: work(pooled.dbapi_connection), **options)
 
 
+def by_wrapper(url: URL, work: Work, **options: Any) -> None:
+    """As tracing has one: its class says nothing of the database."""
+
+    def wrap(connection: Any) -> object:
+        return type("Wrapper", (), {"__getattr__": lambda _, name: getattr(connection, name)})()
+
+    by_dbapi(url, lambda connection: work(wrap(connection)), **options)
+
+
+def by_proxy(url: URL, work: Work, **options: Any) -> None:
+    by_dbapi(url, lambda connection: work(LocalProxy(lambda: connection)), **options)
+
+
 def by_pool(url: URL, work: Work, **options: Any) -> None:
     with closing(create_engine(url, poolclass=NullPool, **options).raw_connection()) as pooled:
         work(pooled)
@@ -151,6 +165,8 @@ def fencing(token: int, name: str = "account") -> Work:
 each_way = pytest.mark.parametrize(
     ("driver", "transact"),
     [(one, way) for one in DRIVERS for way in (by_connection, by_session, by_pool, by_dbapi)]
+    + [(one, by_proxy) for one in DRIVERS]
+    + [(one, by_wrapper) for one in ("postgresql+psycopg", "mysql+pymysql")]
     + [(one, by_async_session) for one in ASYNC_DRIVERS],
 )
 
@@ -237,7 +253,7 @@ def test_a_transaction_may_be_begun_under_autocommit(url: URL) -> None:
     by_dbapi(url, work, isolation_level="AUTOCOMMIT")
 
 
-@pytest.mark.parametrize("transact", [by_session, by_dbapi, by_async_session])
+@pytest.mark.parametrize("transact", [by_session, by_dbapi, by_proxy, by_wrapper, by_async_session])
 @pytest.mark.parametrize("driver", ["mysql+pymysql"])
 def test_a_transaction_that_cannot_see_the_last_holder_is_refused(
     url: URL, transact: Transact
@@ -247,7 +263,7 @@ def test_a_transaction_that_cannot_see_the_last_holder_is_refused(
     def work(connection: Any) -> None:
         fencing(1, "another")(connection)  # which reads, and so fixes the snapshot
         by_connection(url, fencing(token))
-        with pytest.raises(folkmoot.Fenced):
+        with pytest.raises(folkmoot.Fenced, match=f"token {2**40 + token} has written"):
             fencing(token - 1)(connection)
         with pytest.raises(folkmoot.ConditionFailed, match="would not see its writes"):
             fencing(token + 1)(connection)

@@ -145,4 +145,4 @@ def caller_headers(data: bytes) -> None:
     expected = http.Received(grant, int(revision[0]) if revision else 0)
     seen = _received(headers)
     assert seen == [expected, expected], f"{seen} in place of {expected}"
-    assert http._RECEIVED.get(None) is None, "the headers have outlived their request"
+    assert http._REQUEST.get(None) is None, "the headers have outlived their request"

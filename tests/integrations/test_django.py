@@ -114,3 +114,14 @@ def test_a_function_whose_body_would_run_after_the_transaction_is_refused(table:
         with pytest.raises(folkmoot.UsageError, match=r"generator|async def"):
             transaction("late")(function)()
     assert cluster().lock("late").describe().holder is None
+
+
+def test_a_database_without_autocommit_is_refused(table: str) -> None:
+    """There `atomic` commits nothing."""
+    connection.set_autocommit(False)
+    try:
+        with pytest.raises(folkmoot.UsageError, match="AUTOCOMMIT"), transaction("manual"):
+            pytest.fail("entered")
+    finally:
+        connection.rollback()
+        connection.set_autocommit(True)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -103,7 +104,7 @@ def test_the_same_holder_writes_twice_where_only_changed_rows_count() -> None:
 
 
 def test_a_driver_that_does_not_say_what_it_has_done_is_refused() -> None:
-    cursor = SimpleNamespace(execute=lambda *_: None, rowcount=1)
+    cursor = SimpleNamespace(execute=lambda *_: None, fetchall=list, rowcount=1)
     connection = SimpleNamespace(cursor=lambda: cursor, commit=lambda: None)
     with pytest.raises(folkmoot.UsageError, match="whether it is in a transaction"):
         sql.fence(connection, "a", 5)
@@ -115,7 +116,7 @@ def test_a_driver_that_does_not_say_what_it_has_done_is_refused() -> None:
 @pytest.mark.parametrize("asked", ["in_transaction", "is_in_transaction"])
 def test_only_a_clear_yes_counts_as_a_transaction(asked: str) -> None:
     """Reproduces peewee's method, which was taken for true without being called."""
-    cursor = SimpleNamespace(execute=lambda *_: None, rowcount=1)
+    cursor = SimpleNamespace(execute=lambda *_: None, fetchall=list, rowcount=1)
     connection = SimpleNamespace(cursor=lambda: cursor, commit=lambda: None)
     for answer in (lambda: False, object(), object):
         setattr(connection, asked, answer)
@@ -225,10 +226,32 @@ def test_new_content_is_private_and_follows_no_link(tmp_path: Path) -> None:
         files.write(tmp_path / name, b"old", 1)
     new = tmp_path / ".report.new"
     new.symlink_to("other")
-    with mock.patch("shutil.copymode", side_effect=SystemExit), pytest.raises(SystemExit):
+    with mock.patch("os.fchmod", side_effect=SystemExit), pytest.raises(SystemExit):
         files.write(tmp_path / "report", b"secret", 2)
     assert (tmp_path / "other").read_bytes() == b"old"
     assert new.stat().st_mode & 0o777 == 0o600
+
+
+def test_the_token_is_not_written_through_a_link(tmp_path: Path) -> None:
+    (tmp_path / "other").write_text("old")
+    (tmp_path / ".report.token").symlink_to("other")
+    with pytest.raises(OSError, match=r"\.report\.token"):
+        files.write(tmp_path / "report", b"one", 1)
+    assert (tmp_path / "other").read_text() == "old"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+def test_no_other_group_gains_access_to_a_file(tmp_path: Path) -> None:
+    path = tmp_path / "report"
+    path.touch()
+    os.chown(path, 1234, 4321)
+    path.chmod(0o664)
+    files.write(path, b"one", 1)
+    found = path.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (1234, 4321, 0o664)
+    with mock.patch("os.fchown", side_effect=PermissionError):
+        files.write(path, b"two", 2)
+    assert path.stat().st_mode & 0o777 == 0o644
 
 
 def test_a_file_is_replaced_by_rising_tokens_only(tmp_path: Path) -> None:
@@ -417,6 +440,39 @@ def test_services_tell_each_other(ask: Callable[[dict[str, str]], http.Received]
         assert ask({http.FENCE: wrong, http.REVISION: "no"}) == http.Received(NOBODYS, 0)
     with pytest.raises(folkmoot.UsageError, match="no request"):
         http.received()
+
+
+def test_a_task_does_not_keep_the_grant_of_a_request_that_has_ended() -> None:
+    """Reproduces a worker that did a stale caller's job under the fence of an earlier request."""
+    contexts = []
+
+    def app(environ: Any, start_response: Any) -> list[bytes]:
+        contexts.append(copy_context())
+        return [environ["body"]]
+
+    async def async_app(*_: Any) -> None:
+        contexts.append(copy_context())
+
+    asyncio.run(_call(http.asgi(async_app), {"type": "http"}))
+    http.wsgi(app)({"body": b""}, None).close()  # type: ignore[attr-defined]
+    with pytest.raises(KeyError):
+        http.wsgi(app)({}, None)
+    for context in contexts:
+        with pytest.raises(folkmoot.UsageError, match="no request"):
+            context.run(http.received)
+
+
+def test_the_lifespan_of_an_application_is_no_request() -> None:
+    async def app(*_: Any) -> None:
+        http.received()
+
+    asyncio.run(_call(http.asgi(app), {"type": "websocket"}))
+    with pytest.raises(folkmoot.UsageError, match="no request"):
+        asyncio.run(_call(http.asgi(app), {"type": "lifespan"}))
+
+
+def test_of_two_fences_neither_is_believed() -> None:
+    assert by_asgi({http.FENCE: "1:2", http.FENCE.upper(): "1:3"}).grant == NOBODYS
 
 
 async def _refused() -> None:

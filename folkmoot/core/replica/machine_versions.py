@@ -193,5 +193,5 @@ class MemberTypes:
         how = "does not know" if node_id in self._linked else "is away, and may not know"
         return BadCommand(
             f"member {node_id} {how} {what}: "
-            "start it with the newest version of that machine (--machine)"
+            "start it with the newest version of that machine (--machine), or of Folkmoot"
         )

@@ -19,7 +19,7 @@ from functools import cache, partial, wraps
 from typing import Any, ParamSpec, TypeVar
 
 import folkmoot.sync
-from folkmoot.core.errors import LockLost
+from folkmoot.core.errors import LockLost, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.integrations import sql
 from folkmoot.sync.grant import finished_answer
@@ -94,9 +94,15 @@ def _locked_and_fenced(
         with suppress(LockLost):  # it is committed: the next holder has found it done
             locked.close()
 
+    connection = connections[using or "default"]
+    if not connection.in_atomic_block and not connection.get_autocommit():
+        raise UsageError(
+            f"transaction({name!r}) would commit nothing, as database {connection.alias!r} has "
+            "AUTOCOMMIT off: take the lock, call sql.fence(), and commit yourself"
+        )
     with ExitStack() as locked:
         held = locked.enter_context(cluster().lock(name).hold(timeout=timeout))
         with atomic(using, durable=True):
             on_commit(give_back, using)  # the first hook: a loss must not interrupt the others
-            sql.fence(connections[using or "default"], name, held)
+            sql.fence(connection, name, held)
             yield held
