@@ -121,26 +121,28 @@ async def received(server: LocalServer, least: float) -> None:
     await until(server, lambda found: share(found) >= least)
 
 
+async def start_and_leave_one_behind(servers: LocalCluster) -> tuple[LocalServer, LocalServer]:
+    """Return the leader, and a killed member that only the snapshot can bring back."""
+    servers.start()
+    leader_id = await servers.wait_ready(20)
+    leader = servers.server(leader_id)
+    away = next(server for server in servers.servers if server is not leader)
+    await fill(servers.url, 2500, "first")
+    last = await until(away, lambda s: s["applied_index"] > 50)
+    away.kill()
+    await fill(servers.url, 1000, "second")
+    await trimmed_beyond(leader, last["last_index"])
+    return leader, away
+
+
 async def test_one_that_was_killed_comes_back_by_the_snapshot_whenever_it_is_killed_again() -> None:
     with cluster_with(keep=0) as servers:
-        servers.start()
-        leader_id = await servers.wait_ready(20)
-        leader = servers.server(leader_id)
-        away = next(server for server in servers.servers if server is not leader)
-        await fill(servers.url, 2500, "first")
-        last = await until(away, lambda s: s["applied_index"] > 50)
-        away.kill()
-        await fill(servers.url, 1000, "second")
-        await trimmed_beyond(leader, last["last_index"])
-        away.start()
-        await until(away, share)  # early: the transfer goes on while the command line starts
-        row = await row_of(leader, away)
-        assert re.fullmatch(r"snapshot \d+% of .* MiB", row["catching_up"])
-        assert row["snapshot"]["phase"] == "receiving"
+        leader, away = await start_and_leave_one_behind(servers)
         for moment in (0.3, 0.6):
+            away.start()
             await received(away, moment)
             away.kill()
-            away.start()
+        away.start()
         found = await until(away, share)
         assert share(found) > 0.5, "it went on with what it had"
         await until(away, lambda s: s["receiving"] and s["receiving"]["phase"] != "receiving")
@@ -157,6 +159,17 @@ async def test_one_that_was_killed_comes_back_by_the_snapshot_whenever_it_is_kil
         away.start()
         await same_contents(servers)
         assert log_of(away).count("SnapshotBegun") == resumed, "it starts from what it got"
+
+
+async def test_the_command_line_shows_a_transfer_however_long_it_takes_to_start() -> None:
+    # The first chunk comes at once; the rest would take far longer than a test may run.
+    with cluster_with(keep=0, rate=1 << 10) as servers:
+        leader, away = await start_and_leave_one_behind(servers)
+        away.start()
+        await until(away, share)
+        row = await row_of(leader, away)
+        assert re.fullmatch(r"snapshot \d+% of .* MiB", row["catching_up"])
+        assert row["snapshot"]["phase"] == "receiving"
 
 
 async def row_of(asked: LocalServer, about: LocalServer) -> dict[str, Any]:
