@@ -94,8 +94,8 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
 def _too_late(connection: Any, name: str, token: int) -> Fenced:
     latest = f"{_GREATEST} FOR UPDATE" if _is_mysql(connection) else _GREATEST
     greater = "a greater token"
-    with suppress(LookupError, TypeError):  # the application may have rows made as it likes
-        greater = f"token {_execute(connection, latest, name).fetchall()[0][0]}"
+    with suppress(Exception):  # only for the message, and rows are made by the application's code
+        greater = f"token {_execute(connection, latest, name).fetchall()[0][0]:d}"
     return Fenced(
         f"{name!r}: {greater} has written here, above {token}: roll back. If each new holder is "
         "refused, the row is from another lock or cluster: see docs/fencing.md"

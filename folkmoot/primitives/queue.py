@@ -385,8 +385,9 @@ class Queue(Proxy, Generic[V]):
         With `if_dead`, an item stays if somebody has retried it since `dead()` listed it.
         """
         number = item.id if isinstance(item, QueueItem) else item
-        condition = (True,) if if_dead else ()  # servers of 0.2.0 do not have the parameter
-        return await self._write(QueueMachine.discard, number, *condition, **options)
+        if if_dead and number is not None:
+            return await self._write(QueueMachine.discard_dead, number, **options)
+        return await self._write(QueueMachine.discard, number, **options)
 
     async def limit(
         self,

@@ -11,7 +11,8 @@ with the same key, only the oldest is ready.
     commands   put(value, priority, delay_ms, key) -> id
                take(request, waits) -> DELIVERY, or one with token 0 where there is none
                ack(token)    nack(token, delay_ms, is_hopeless, reason)      withdraw(request)
-               retry(id) -> bool     discard(id or nil, if_dead) -> count     limit(size, attempts)
+               retry(id) -> bool     discard(id or nil) -> count     discard_dead(id) -> count
+               limit(size, attempts)
     queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
                dead(after, limit) -> [[id, value, attempts, reason], ...]
     events     to who waited, as `_grant_queue.py` has it: grant [request, token, DELIVERY]
@@ -239,10 +240,8 @@ class QueueMachine(Machine):
 
     @command
     @frees
-    def discard(self, context: Context, item: int | None = None, if_dead: bool = False) -> int:
+    def discard(self, context: Context, item: int | None = None) -> int:
         """Forget an item that nobody works on, or all that are dead. Returns how many."""
-        if if_dead and item is not None and item not in self._dead:
-            return 0
         found = list(self._dead) if item is None else [item] if self._is_idle(item) else []
         if found:
             context.accept()
@@ -252,6 +251,12 @@ class QueueMachine(Machine):
         if found:
             self._serve(context)
         return len(found)
+
+    @command
+    @frees
+    def discard_dead(self, context: Context, item: int) -> int:
+        """Forget an item only if it is dead: somebody may have retried it. Returns how many."""
+        return self.discard(context, item) if item in self._dead else 0
 
     @command
     @operates

@@ -763,11 +763,10 @@ def test_a_change_that_fails_halfway_says_so(run: Run, monkeypatch: pytest.Monke
     run("queue", "put", "half", "a")
     run("queue", "put", "half", "b")
     run("queue", "work", "half", "--timeout", "0.2", "--retry-delay", "0", "false")
-    discard = Queue.discard
+    steps: list[Any] = [Queue.discard, unavailable, unavailable]
 
-    async def once(*args: Any, **options: Any) -> int:
-        monkeypatch.setattr(Queue, "discard", unavailable)
-        return await discard(*args, **options)
+    async def once(*args: Any, **options: Any) -> Any:
+        return await steps.pop(0)(*args, **options)
 
     monkeypatch.setattr(Queue, "discard", once)
     for code, applied in ((ExitCode.OUTCOME_UNKNOWN, "maybe"), (ExitCode.UNAVAILABLE, "no")):

@@ -10,7 +10,7 @@ from pathlib import Path
 import django
 import pytest
 from django.conf import settings
-from django.db import connection
+from django.db import connection, connections
 from django.db.transaction import atomic, on_commit
 
 import folkmoot
@@ -23,7 +23,8 @@ def table(tmp_path: Path) -> Iterator[str]:
     """A table of balances, with one of 100."""
     if not settings.configured:
         file = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "db"}
-        settings.configure(DATABASES={"default": file}, FOLKMOOT_URL="memory://")
+        other = {**file, "NAME": tmp_path / "other"}
+        settings.configure(DATABASES={"default": file, "other": other}, FOLKMOOT_URL="memory://")
         django.setup()
     sql.create_table(connection)
     with connection.cursor() as cursor:
@@ -125,3 +126,14 @@ def test_a_database_without_autocommit_is_refused(table: str) -> None:
     finally:
         connection.rollback()
         connection.set_autocommit(True)
+
+
+def test_the_database_and_the_timeout_are_those_that_are_given(table: str) -> None:
+    other = connections["other"]
+    sql.create_table(other)
+    with ThreadPoolExecutor(1) as pool, transaction("given", using="other"):
+        assert (other.in_atomic_block, connection.in_atomic_block) == (True, False)
+        waiter = pool.submit(transaction("given", timeout=0)(balance))
+        pool.submit(connections.close_all)
+        assert isinstance(waiter.exception(30), folkmoot.LockTimeout)
+    other.close()

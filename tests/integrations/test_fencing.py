@@ -126,6 +126,17 @@ def test_only_a_clear_yes_counts_as_a_transaction(asked: str) -> None:
     sql.fence(connection, "a", 5)
 
 
+@pytest.mark.parametrize("row", [lambda *_: {}, lambda *_: "123", lambda *_: 1 / 0])
+def test_a_stale_token_is_fenced_however_rows_are_made(row: Any) -> None:
+    connection = sqlite3.connect(":memory:")
+    connection.row_factory = row
+    sql.create_table(connection)
+    sql.fence(connection, "a", 123)
+    with pytest.raises(folkmoot.Fenced, match="a greater token"):
+        sql.fence(connection, "a", 50)
+    connection.close()
+
+
 def test_a_name_is_a_text() -> None:
     """SQLite would make a new row for each None, and let every token pass."""
     with pytest.raises(folkmoot.UsageError, match="None is no name"):

@@ -216,5 +216,5 @@ def test_if_dead_spares_an_item_that_was_retried() -> None:
     harness = queue(2)
     bury(harness, 2)
     harness.command(2, "retry", 1)
-    assert [harness.command(1, "discard", item, True) for item in (1, 2, 3)] == [0, 1, 0]
+    assert [harness.command(1, "discard_dead", item) for item in (1, 2, 3)] == [0, 1, 0]
     assert harness.command(1, "discard", 1) == 1

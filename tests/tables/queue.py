@@ -23,7 +23,8 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),
         ("retry", [number]),
-        ("discard", random.choice([[], [number], [number, True]])),
+        ("discard_dead", [number]),
+        ("discard", random.choice([[], [number], [number]])),
         ("limit", [random.choice([None, 4, 6]), random.choice([None, 0, 2])]),
     ]
 
@@ -79,10 +80,11 @@ async def wait(cluster: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"take", "ack", "nack", "withdraw", "discard"},
+    frees={"take", "ack", "nack", "withdraw", "discard", "discard_dead"},
     filling=[("put", [b"x"])],
     idle=[
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
+        ("discard_dead", [1]),
         ("take", [0]),
     ],
     acts={"put", "limit"},

@@ -120,7 +120,7 @@ def _order(resource: Resource) -> Part:
                 part.add(perhaps(call), _deliver_first)
         elif one.item in places:
             part.add(one.call, _deliver, places[one.item], rank=one.token)
-    for call in resource.effective("discard"):
+    for call in resource.effective("discard", "discard_dead"):
         if call.output and call.arg(0) in places:
             part.add(call, _discard, places[call.args[0]])
     for call in resource.effective(DELETED):
