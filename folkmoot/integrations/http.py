@@ -161,7 +161,8 @@ def _read(fence: str | None, revision: str | None) -> Received:
         parts = fence.split(":")
         is_whole = len(parts) == 2 and all(map(_is_number, parts))
         grant = CallersGrant((int(parts[0]), int(parts[1])) if is_whole else (0, 0))
-    return Received(grant, int(revision) if revision and _is_number(revision) else 0)
+    revisions = (one.strip(" ") for one in (revision or "").split(","))  # it may come repeatedly
+    return Received(grant, max(map(int, filter(_is_number, revisions)), default=0))
 
 
 def _is_number(text: str) -> bool:

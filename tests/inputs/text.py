@@ -141,8 +141,8 @@ def caller_headers(data: bytes) -> None:
     if http.FENCE in headers:
         fence = re.fullmatch(rb"(\d{1,18}):(\d{1,18})", headers[http.FENCE])
         grant = http.CallersGrant((int(fence[1]), int(fence[2])) if fence else (0, 0))
-    revision = re.fullmatch(rb"\d{1,18}", headers.get(http.REVISION, b""))
-    expected = http.Received(grant, int(revision[0]) if revision else 0)
+    revisions = re.findall(rb"(?:^|,) *(\d{1,18}) *(?=,|\Z)", headers.get(http.REVISION, b""))
+    expected = http.Received(grant, max(map(int, revisions), default=0))
     seen = _received(headers)
     assert seen == [expected, expected], f"{seen} in place of {expected}"
     assert http._REQUEST.get(None) is None, "the headers have outlived their request"

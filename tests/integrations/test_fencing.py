@@ -486,6 +486,11 @@ def test_of_two_fences_neither_is_believed() -> None:
     assert by_asgi({http.FENCE: "1:2", http.FENCE.upper(): "1:3"}).grant == NOBODYS
 
 
+def test_of_two_revisions_the_later_counts() -> None:
+    assert by_asgi({http.REVISION: "10", http.REVISION.upper(): "9"}).revision == 10
+    assert by_wsgi({http.REVISION: "9, 10"}).revision == 10
+
+
 async def _refused() -> None:
     async with folkmoot.open("memory://") as cluster:
         with pytest.raises(folkmoot.Fenced):
