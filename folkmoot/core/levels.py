@@ -15,7 +15,7 @@ There is a level for the program itself, under the name "", and one for each typ
 is its `type_version`. Level 1 is the first of each, and is not written down.
 
     program level   what it brought
-    1               everything up to 0.2.0 (entries of 0.1.0: `EntryContext.is_first_release`)
+    1               everything up to 0.3.0 (entries of 0.1.0: `EntryContext.is_first_release`)
 
 A machine may also gain a command, a parameter or a setting in the same version. So beside the
 levels the configuration lists the CALLS that all members have, each as a checksum. They change
