@@ -290,9 +290,10 @@ class Regular(Client):
             assert self.world.was_low, fields
             self.sequence -= 1  # its map is gone, and there is no room to make one
             return
-        is_dismissed = frame_type is FrameType.SESSION_ENDED and fields[1] == EVICTED
-        if is_dismissed and not self.world.identity:
-            raise Dismissed
+        if frame_type is FrameType.SESSION_ENDED and not self.world.identity:
+            ended = self.world.twin.journal.ended.get(fields[0])  # who was away hears "unknown"
+            if (ended.why if ended else fields[1]) == EVICTED:
+                raise Dismissed
         bad = (FrameType.REFUSED, FrameType.REFUSED_COMMANDS, FrameType.SESSION_ENDED)
         assert frame_type not in bad, f"a regular client got {frame_type.name} {fields}"
         if frame_type is FrameType.RESULTS:
