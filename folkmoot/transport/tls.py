@@ -62,7 +62,7 @@ class Tls:
         except ssl.SSLWantReadError:
             if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
                 self.failure = f"TLS: a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"
-        except (ssl.SSLError, ValueError, RemoteProtocolError) as error:
+        except (OSError, ValueError, RemoteProtocolError) as error:
             self.failure = f"TLS: {why(error)}"
         return self._outgoing.read()
 
@@ -78,7 +78,7 @@ class Tls:
         self._stranger_bytes = None
         try:
             self._ssl.write(data)
-        except ssl.SSLError as error:
+        except OSError as error:
             self.failure = self.failure or f"TLS: {why(error)}"
         return self._outgoing.read()
 
@@ -107,7 +107,7 @@ class Tls:
                 self.has_ended = not part
             except ssl.SSLWantReadError:
                 self._count_empty()
-            except ssl.SSLError as error:
+            except OSError as error:  # also a stale one of another socket (CPython #148594)
                 self.failure = f"TLS: {why(error)}"
         self._records += len(parts)
         self._unread = b"" if self.failure or self.has_ended else bytes(data[at:])

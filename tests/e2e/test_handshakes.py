@@ -13,6 +13,7 @@ import ssl
 import time
 import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 from ssl import CERT_NONE, SSLContext  # noqa: TID251 - callers that keep no rule
@@ -130,7 +131,9 @@ async def check_refused(address: str, context: SSLContext | None, why: str, log:
 
     plain = raw_connection(address)
     remote = f"127.0.0.1:{plain.getsockname()[1]}"
-    await anyio.to_thread.run_sync(call)
+    # A failed write leaves its error to the thread's next TLS read (CPython #148594).
+    with ThreadPoolExecutor(1) as own_thread:
+        await anyio.to_thread.run_sync(own_thread.submit(call).result)
     await until(lambda: any(remote in line and why in line for line in log.messages))
 
 

@@ -56,6 +56,21 @@ def test_a_flood_of_key_updates_ends_the_connection(tmp_path: Path) -> None:
     assert "records without data" in server.failure
 
 
+def test_an_error_of_another_socket_is_a_failure_and_is_not_raised(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Some Pythons raise here what an earlier write of the thread has met (CPython #148594)."""
+    client, server, end = pair(tmp_path)
+    server.shake(end)
+
+    def read(*_: object) -> bytes:
+        raise BrokenPipeError(32, "Broken pipe")
+
+    monkeypatch.setattr("ssl.SSLObject.read", read)
+    assert server.decrypt(client.encrypt(b"a")) == b""
+    assert server.failure == "TLS: Broken pipe"
+
+
 def test_the_first_end_of_an_authority_is_warned_of(tmp_path: Path) -> None:
     old = certificates.make_authority(tmp_path / "old", "test", days=2)
     certificates.make_authority(tmp_path, "test")
