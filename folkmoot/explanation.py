@@ -235,7 +235,7 @@ def _sentence(what: str, who: str, token: int, waited_s: float, why: str, by: st
         return f"{who} {does}{under}: {_TAKEN.get(why, why)}"
     sentences = {
         "released": f"{who} gave it back{under}",
-        "lost": f"{who} lost it{under}",
+        "lost": f"{who} lost it{under}" + (f", {why}" if why else ""),
         "left": f"{who}, which used it, was lost",
         "offered": f"{who} has ended its work, and left what it held to the next process",
         "handed over": f"{who} left it to the next process{under}",

@@ -54,6 +54,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "queue": ("folkmoot.cli.work:queue", "Put items into a queue, and work on them."),
         "cron": ("folkmoot.cli.work:cron", "Run a command at times, on one machine of many."),
         "group": ("folkmoot.cli.work:group", "List the members of a group."),
+        "registry": ("folkmoot.cli.work:registry", "List the instances of services."),
         "latch": ("folkmoot.cli.work:latch", "Wait until others have counted down to 0."),
         "elect": ("folkmoot.cli.lock_and_elect:elect", "Run a command while being the leader."),
         "unlock": ("folkmoot.cli.resources:unlock", "Take a lock from its holder."),

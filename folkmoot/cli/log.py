@@ -47,7 +47,18 @@ FILE_COLUMNS = {
     "size": "size",
 }
 FINDING_COLUMNS = {"file": "file", "offset": "offset", "kind": "kind", "what": "what"}
-ASKING = ("ls", "inspect", "explain", "locks", "get", "keys", "items", "counter", "group")
+ASKING = (
+    "ls",
+    "inspect",
+    "explain",
+    "locks",
+    "get",
+    "keys",
+    "items",
+    "counter",
+    "group",
+    "registry",
+)
 """The commands that `replay` can answer."""
 _RIGHT = {*SEGMENT_COLUMNS, *FILE_COLUMNS, "offset"} - {"segment", "file", "sealed"}
 

@@ -416,6 +416,38 @@ def group(options: Options, name: str) -> int:
     return with_cluster(options, use)
 
 
+@click.command(cls=CliCommand)
+@click.argument("name", type=NAME)
+@click.argument("service", required=False)
+@click.pass_obj
+def registry(options: Options, name: str, service: str | None) -> int:
+    """List the instances in the registry NAME, healthy or not: all, or those of one SERVICE."""
+    import attrs
+
+    from folkmoot.cli.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found, timeout = cluster.registry(name), options.timeout
+        services = await found.services(timeout=timeout) if service is None else [service]
+        rows = [
+            {"service": one, **attrs.asdict(instance)}
+            for one in services
+            for instance in await found.instances(one, unhealthy=True, timeout=timeout)
+        ]
+        columns = {
+            "service": "service",
+            "address": "address",
+            "is_healthy": "healthy",
+            "metadata": "metadata",
+        }
+        options.out.table(rows, columns, empty="There are none.")
+        if not rows:
+            await tell_if_absent(cluster, options, "registry", name)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
 @click.command(cls=DataCommand)
 @click.option(
     "--timeout",

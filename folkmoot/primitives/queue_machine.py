@@ -338,8 +338,8 @@ class QueueMachine(Machine):
         tokens = list(self._takers.get(session, {}).values())
         context.worked(len(requests) + len(tokens))
         for token in tokens:
-            context.note("lost", session, token)
             is_unheard, item = token in self._unheard, self._take_back(token)
+            context.note("lost", session, token, why=f"item {item.id}")
             if is_unheard:
                 self._count(item, -1)
             if self._is_spent(item) and not is_unheard:

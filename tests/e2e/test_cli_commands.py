@@ -360,6 +360,20 @@ def test_a_dead_item_that_another_has_just_retried_is_left_alone(
     assert "retried or discarded by somebody else" in done.err
 
 
+def test_a_failure_after_a_discard_says_that_it_was_applied(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("queue", "put", "discarded", "first")
+    run("queue", "work", "discarded", "--timeout", "0.2", "--retry-delay", "0", "--", "false")
+
+    def interrupted(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr("folkmoot.cli.values.TypedValues.read", interrupted)
+    done = run("queue", "dead", "discarded", "--discard", "--json")
+    assert json.loads(done.err)["error"]["applied"] == "yes"
+
+
 @pytest.mark.parametrize(
     ("codec", "values"), [("json", ["5", "12"]), ("bytes", ["a", "abc", "1.10"])]
 )
@@ -392,6 +406,24 @@ def test_a_command_runs_at_its_times(run: Run, start: Start) -> None:
     cron.wait(20)
     assert second > first
     assert run("group", "nobody").out == ""
+
+
+def test_a_registry_is_listed(run: Run, cluster: LocalCluster) -> None:
+    assert "there is no registry 'shop'" in run("registry", "shop").err
+    with (
+        folkmoot.sync.open(cluster.url) as client,
+        client.registry("shop").register("api/v2", "b:80") as ill,
+        client.registry("shop").register("api", "a:80", {"zone": 1}),
+    ):
+        ill.set_healthy(False)
+        assert json.loads(run("registry", "shop", "--json").out) == [
+            {"service": "api", "address": "a:80", "is_healthy": True, "metadata": {"zone": 1}},
+            {"service": "api/v2", "address": "b:80", "is_healthy": False, "metadata": {}},
+        ]
+        [line] = run("registry", "shop", "api").out.splitlines()
+        assert line.startswith("api\ta:80\t")
+        assert run("registry", "shop", "web").out == ""
+        assert run("registry", "shop", "").code == ExitCode.USAGE
 
 
 def test_a_lock_is_taken_from_a_holder_that_does_not_end(run: Run, start: Start) -> None:

@@ -114,6 +114,8 @@ def test_a_function_whose_body_would_run_after_the_transaction_is_refused(table:
     for function in (generator, coroutine, contextmanager(generator)):
         with pytest.raises(folkmoot.UsageError, match=r"generator|async def"):
             transaction("late")(function)()
+    with pytest.raises(folkmoot.UsageError, match="sync_to_async"):
+        transaction("late")(coroutine)
     assert cluster().lock("late").describe().holder is None
 
 

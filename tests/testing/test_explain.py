@@ -287,3 +287,20 @@ def test_an_orderly_close_that_an_outage_delays_is_no_loss() -> None:
 
 def test_a_time_that_is_no_time_of_day_is_shown_in_seconds() -> None:
     assert clock(12.5).strip() == "(undated, at 12.500 s)"
+
+
+def test_a_queue_names_the_item_that_a_worker_has_lost() -> None:
+    async def work() -> None:
+        async with folkmoot.open(name="worker-1") as cluster, cluster.queue("films").take():
+            await anyio.sleep(60)
+
+    async def story(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster:
+            item = await cluster.queue("films").put("holiday.mkv")
+            worker = simulation.start(work)
+            await anyio.sleep(2)
+            simulation.kill(worker)
+            await anyio.sleep(15)
+            assert f", item {item}: nothing was heard" in str(await cluster.explain("films"))
+
+    simulate(story, seed=1)

@@ -16,6 +16,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cache, partial, wraps
+from inspect import iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar
 
 import folkmoot.sync
@@ -74,6 +75,11 @@ class FencedTransaction:
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Give each call a transaction. That of a generator or an `async def` raises UsageError."""
+        if iscoroutinefunction(function):
+            raise UsageError(
+                f"{function!r} is `async def`, and Django's transactions need a thread: decorate a "
+                "`def`, and call that through asgiref's `sync_to_async`"
+            )
 
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> R:
