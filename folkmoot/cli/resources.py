@@ -232,6 +232,13 @@ def for_people(data: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
     """The same as `flat`, but short names, and how long ago it was in place of log times."""
     is_ours = _is_built_in(data["type"]) and isinstance(data["description"], Mapping)
     now = data["description"].get("time") if is_ours else None
+    if is_ours and data["type"] == "queue":
+        # Labelled only here: programs and scripts rely on the positions.
+        workers = [
+            {"session": session, "client": client, "item": item}
+            for session, client, item in data["description"]["delivered_to"]
+        ]
+        data = {**data, "description": {**data["description"], "delivered_to": workers}}
     for label, value in flat(data):
         is_time = label.endswith(".since") and ".value." not in label  # a leader's has any keys
         if now is not None and is_time and isinstance(value, float | int):

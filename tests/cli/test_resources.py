@@ -56,3 +56,27 @@ async def test_one_resource_is_found_by_its_name_within_the_timeout(
 def test_a_machine_of_ones_own_may_say_anything(description: Any) -> None:
     found = inspected("greeter", description)
     assert [value for _, value in for_people(found)] == [value for _, value in flat(found)]
+
+
+@pytest.mark.anyio
+async def test_people_read_who_works_on_which_item() -> None:
+    async with folkmoot.open("memory://", name="worker") as cluster:
+        jobs = cluster.queue("jobs")
+        item = await jobs.put("a")
+        info = await look_up(cluster, "jobs", 7.0)
+        assert info is not None
+        async with jobs.take():
+            found = inspected("queue", await describe(cluster, info, 7.0))
+            [(session, _, _)] = (await jobs.describe()).delivered_to
+    assert session != item, "or the labels could be swapped"
+    assert [one for one in for_people(found) if one[0].startswith("delivered")] == [
+        ("delivered", 1),
+        ("delivered_to.0.session", session),
+        ("delivered_to.0.client", "worker"),
+        ("delivered_to.0.item", item),
+    ]
+    assert dict(flat(found))["description.delivered_to.0.1"] == "worker", "as ever, for scripts"
+
+
+def test_a_broken_queue_has_no_workers_to_label() -> None:
+    assert dict(for_people(inspected("queue", None))) == {"type": "queue", "description": None}
