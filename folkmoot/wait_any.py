@@ -18,7 +18,7 @@ import anyio
 import attrs
 
 from folkmoot.core.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
-from folkmoot.core.client.resource import RETRY_S, Call
+from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -27,6 +27,7 @@ from folkmoot.core.errors import (
     UsageError,
     WouldBlock,
 )
+from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives._guarded_grant import Grant
@@ -136,7 +137,7 @@ class _ChoiceEnd:
 
     To issue that behind them is not enough:
 
-        1. A is granted; B is withdrawn    an overloaded server refuses that
+        1. A is granted; B is withdrawn    that misses B, which was deleted and made anew
         2. the choice is over              the server takes that
         3. B becomes free                  it is granted as well
         4. the withdrawal is repeated
@@ -153,7 +154,7 @@ class _ChoiceEnd:
         if self.done:
             self.client.directory.insist(Directory.choice_over, self.choice)
         else:
-            self.client.expire_after(self, RETRY_S)
+            self.client.expire_after(self, PAUSE_S)
 
 
 async def wait_any(

@@ -9,7 +9,6 @@ The machine behind it is in `registry_machine.py`.
 
 from __future__ import annotations
 
-from itertools import count
 from typing import TYPE_CHECKING, Any, Unpack
 
 import attrs
@@ -26,6 +25,9 @@ from folkmoot.primitives.map_watch import MapChange, MapSource
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
+
+TURNS_MAX = 1000
+"""For so many services a proxy remembers whose turn it is."""
 
 
 @attrs.frozen
@@ -69,7 +71,7 @@ class Registry(Mapped[Instance]):
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, Instance)
-        self._turns = count()
+        self._turns: dict[str, int] = {}
 
     def register(
         self, service: str, address: str, metadata: dict[str, Any] | None = None
@@ -86,17 +88,28 @@ class Registry(Mapped[Instance]):
         found = await self._map.items(prefix=_prefix(service), **options)
         found = [item for item in found if item[0].rpartition("/")[0] == service]
         found.sort(key=lambda item: _age(item[0]))
-        return [instance for _, instance in found if instance.is_healthy or unhealthy]
+        readable = (one for _, one in found if isinstance(one, Instance))
+        return [one for one in readable if one.is_healthy or unhealthy]
 
     async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Return a healthy instance, another one each time; None where there is none."""
+        """Return a healthy instance, or None. This object takes those of each service in turn.
+
+        It begins at random, so that new objects and processes do not all go to the same one.
+        """
         found = await self.instances(service, **options)
-        return found[next(self._turns) % len(found)] if found else None
+        if not found:
+            return None
+        last = self._turns.pop(service, None)
+        turn = self._client.random.randrange(len(found)) if last is None else last + 1
+        self._turns[service] = turn
+        if len(self._turns) > TURNS_MAX:
+            del self._turns[next(iter(self._turns))]
+        return found[turn % len(found)]
 
     async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
         """Return the names of all services that have an instance, in order."""
         names = await self._map.keys(**options)
-        return sorted({name.rpartition("/")[0] for name in names})
+        return sorted({name.rpartition("/")[0] for name in names} - {""})
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return what an operator wants to know."""

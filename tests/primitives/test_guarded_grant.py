@@ -147,7 +147,7 @@ async def refuse_once(cluster: Cluster) -> None:
 
 
 async def test_a_withdrawal_that_is_refused_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.client.resource.RETRY_S", 0)
+    monkeypatch.setattr("folkmoot.core.session.traffic.PAUSE_S", 0)
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
         grant = await lock(a).acquire()
@@ -392,7 +392,7 @@ async def test_a_native_cancellation_does_not_take_the_release_back() -> None:
 async def test_a_release_that_is_refused_ends_with_the_client(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("folkmoot.core.client.resource.RETRY_S", 60)
+    monkeypatch.setattr("folkmoot.core.session.traffic.PAUSE_S", 60)
     async with rig() as cluster, anyio.create_task_group() as tasks:
         left: list[str] = []
 

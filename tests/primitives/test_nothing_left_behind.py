@@ -558,7 +558,7 @@ def test_a_reader_that_is_closed_under_overload_unsubscribes(is_topic: bool) -> 
     simulate(main, seed=1)
 
 
-def test_an_unsubscription_that_was_refused_is_not_repeated_behind_a_new_watch() -> None:
+def test_an_unsubscription_that_missed_its_resource_is_not_repeated_behind_a_new_watch() -> None:
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         pipeline = a.client.core.pipeline
         async with a.map("m").watch():
@@ -566,7 +566,8 @@ def test_an_unsubscription_that_was_refused_is_not_repeated_behind_a_new_watch()
         (refused,) = pipeline.outbox.values()
         await anyio.sleep(0.1)
         async with a.map("m").watch() as changes:
-            refused.error = folkmoot.Overloaded("refused")
+            refused.error = folkmoot.ResourceDeleted("gone")
+            refused._resource_id = -1  # type: ignore[attr-defined]
             refused.waiter = type(refused.waiter)()  # type: ignore[attr-defined]
             refused.finished()
             await anyio.sleep(1)

@@ -40,6 +40,8 @@ class Plan:
     """Pages, grants and the like come in tiny portions: see `tests/low_bounds.py`."""
     low_limits: bool = False
     """Likewise; any call may then fail with LimitExceeded."""
+    refused_part: float = 0.0
+    """The part of the frames of commands that servers refuse with Overloaded."""
 
     @classmethod
     def draw(cls, seed: int, steps: Collection[str]) -> Plan:
@@ -59,6 +61,7 @@ class Plan:
             outbox_max=random.choice((2, 3, *[ROOMY] * 6)),
             low_bounds=random.random() < 0.4,
             low_limits=random.random() < 0.2,
+            refused_part=random.choice((0.0, 0.0, 0.0, 0.1)),
         )
 
     def has(self, *kinds: str | frozenset[str]) -> bool:

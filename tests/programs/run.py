@@ -19,11 +19,13 @@ from typing import Any
 import anyio
 
 import folkmoot
+from folkmoot.core.client_frames import commands_header
 from folkmoot.testing import Simulation, simulate
 from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.programs.steps import USES, Failed, Function, audit_once
 from tests.programs.world import LOSSES, Turn, User, World
+from tests.refusals import refusing
 
 STEPS = 4
 """Each task does so many in a round."""
@@ -45,7 +47,10 @@ class Wrong(AssertionError):
 def run(seed: int, plan: Plan) -> World:
     """Run a seed. Raises Wrong, with the story in a note."""
 
+    world: World
+
     async def main(simulation: Simulation) -> World:
+        nonlocal world
         world = World(simulation, plan)
         world.tell(f"{plan}, low bounds: {bounds}")
         with _complaints(world):
@@ -55,8 +60,18 @@ def run(seed: int, plan: Plan) -> World:
         return world
 
     tables = PORTIONS if plan.low_bounds else {}, LIMITS if plan.low_limits else {}
-    with lowered(seed, *tables) as bounds:
+    with lowered(seed, *tables) as bounds, refusing(lambda frame: _is_refused(world, frame)):
         return simulate(main, seed=seed)
+
+
+def _is_refused(world: World, frame: bytes) -> bool:
+    """Draw whether a server is too busy for these commands. Those who check are spared."""
+    part = world.plan.refused_part
+    sessions = (user.cluster.client.session_id for user in world.users)
+    if part and commands_header(frame)[0] in sessions and world.random.random() < part:
+        world.counts["refused"] += 1
+        return True
+    return False
 
 
 @contextmanager
@@ -222,7 +237,7 @@ class Run:
     def _judge(self, name: str, turn: Turn, error: BaseException) -> None:
         plan, user = self.plan, turn.user
         excused: list[type[Exception]] = [Failed, *turn.excused]
-        if plan.outbox_max < ROOMY:
+        if plan.outbox_max < ROOMY or plan.refused_part:
             excused.append(folkmoot.Overloaded)
         if plan.low_limits:
             excused.append(folkmoot.LimitExceeded)

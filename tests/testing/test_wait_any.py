@@ -13,9 +13,10 @@ import pytest
 
 import folkmoot
 from folkmoot.core.choice import CHOICES_MAX
-from folkmoot.core.client.resource import RETRY_S
+from folkmoot.core.client.resource import Insistent
 from folkmoot.core.client_frames import commands_header
 from folkmoot.core.replica.command_gate import CommandGate
+from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
 
 LICENCES = ("a", "b", "c")
@@ -246,7 +247,7 @@ def test_a_choice_is_not_over_before_a_refused_withdrawal(
             cluster.client.core.pipeline.window = 1  # or what follows is refused along with it
             position, _kept = await cluster.wait_any(second, cluster.lock("free"))
             assert position == 1
-            await anyio.sleep(3 * RETRY_S)  # in the midst of five refusals
+            await anyio.sleep(3 * PAUSE_S)  # in the midst of five refusals
             await held.release()
             await anyio.sleep(1)
             happenings = (await other.explain("lock")).happenings
@@ -254,4 +255,24 @@ def test_a_choice_is_not_over_before_a_refused_withdrawal(
             assert (len(refused), taken) == (refusals, [b"withdraw", b"choice_over"])
 
     monkeypatch.setattr(CommandGate, "take", overloaded)
+    run(program)
+
+
+def test_a_choice_is_not_over_before_a_withdrawal_that_is_issued_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    finished, answered = Insistent.finished, list[str]()
+
+    def miss_once(call: Insistent) -> None:
+        answered.append(call._again[0].__name__)
+        if answered == ["withdraw"]:  # as if the latch had been deleted and made anew
+            call.error, call._resource_id = folkmoot.ResourceDeleted("gone"), -1
+        finished(call)
+
+    async def program(cluster: folkmoot.Cluster) -> None:
+        _, _kept = await cluster.wait_any(cluster.latch("shut", count=1), cluster.lock("free"))
+        await anyio.sleep(1)
+        assert answered == ["withdraw", "withdraw", "choice_over"]
+
+    monkeypatch.setattr(Insistent, "finished", miss_once)
     run(program)

@@ -30,7 +30,6 @@ from folkmoot.core.errors import (
     Overloaded,
     ResourceDeleted,
     SessionClosed,
-    Unavailable,
     UsageError,
 )
 from folkmoot.core.session.pipeline import Command
@@ -50,8 +49,6 @@ Args = TypeVarTuple("Args")
 OVERLOAD_SHARE = 0.25
 """Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
 each would be sent too late for its answer, and the queue would outlast the overload by far."""
-RETRY_S = 0.05
-"""Pause before something is given back again that an overloaded server would not take."""
 
 Operation = Callable[[Any, Any, *Args], R]
 """A method of a machine's class, as in `HighScore.play`: what it says of its arguments (behind self
@@ -294,13 +291,14 @@ class AdminCall(Awaited, AdminRequest):
 
 
 class Insistent(Call[Any]):
-    """A command that gives something back: issued again where the cluster would not take it.
+    """A command that gives something back: sent again where the cluster would not take it.
 
     It ends when it is applied, or with the session, and either way the thing is given back. So
     its answer need not be awaited, and it cannot be withdrawn.
     """
 
     __slots__ = ("_again", "_is_needed", "_resource_id")
+    keeps_place = True
     is_plain = False
 
     def __init__(
@@ -327,18 +325,14 @@ class Insistent(Call[Any]):
         return self
 
     def finished(self) -> None:
-        """Wake the task that waits, unless it was certainly not applied: then try again, a bit
-        later.
-        """
-        if isinstance(self.error, Unavailable):
-            self.resource.client.expire_after(self, RETRY_S)
-        elif isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
+        """Wake the task that waits, unless it has missed its resource: then try again."""
+        if isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
             self.run_out()  # a command before it went by name, and has made the resource anew
         else:
             super().finished()
 
     def run_out(self) -> None:
-        """It is time to try again, if that is still the session that it is about."""
+        """Try again, if that is still the session that it is about."""
         if self.resource.client.session_id != self.session_id or not self._is_needed():
             super().finished()
             return
@@ -512,7 +506,8 @@ class ResourceHandle:
         """Issue a command that gives something back, and again until it is applied or the session
         ends: also under overload. Its answer need not be awaited.
 
-        `is_needed` is asked before each repetition.
+        It keeps its place among the commands, unless the resource was deleted and made anew
+        meanwhile. Then it is issued again, if `is_needed` says so.
         """
         return Insistent(self, operation, *args, is_needed=is_needed).issue()
 

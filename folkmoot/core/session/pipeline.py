@@ -21,7 +21,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, ClassVar
 
 from folkmoot.core.client_frames import DIRECTORY, PART_BYTES, commands_frame, weigh_operation
 from folkmoot.core.config import LimitsConfig
@@ -121,6 +121,9 @@ class Command(SentOperation):
     """An operation that goes through the log. `sequence` is 0 until its frame is built."""
 
     __slots__ = ("head_bytes", "number", "sequence", "session_id", "together")
+    keeps_place: ClassVar[bool] = False
+    """Whether it is sent again, before all that follows it, when an overloaded server refuses it.
+    What gives something back must: later it could undo what was taken anew meanwhile."""
 
     def __init__(
         self,
@@ -180,6 +183,8 @@ class Pipeline:
         self.issued = 0
         """How many commands were issued ever: numbers them, so that reads can wait for their turn.
         """
+        self.paused_until: float | None = None
+        """Nothing leaves the outbox while this is set: an overloaded server is given time."""
         self._any_together = False
         """Whether this client has ever sent commands together."""
         self._repeated = 0
@@ -243,9 +248,11 @@ class Pipeline:
     def take_frames(self, session_id: int, event_index: int, now: float) -> list[bytes]:
         """Build frames of what waits, as far as the window reaches; each call starts a new one.
 
-        Nothing while anything must be sent again: it comes first.
+        Nothing while anything must be sent again, as that comes first; nor in a pause.
         """
         frames: list[bytes] = []
+        if self.paused_until is not None:
+            return frames
         while self.outbox and self.sent_sequence >= self.last_sequence:
             taken = self._gather()
             if not taken:

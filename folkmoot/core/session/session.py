@@ -252,6 +252,8 @@ class SessionClient:
         if now < self.due_at or not self._running:
             return
         self._is_looked_at = True
+        if self.pipeline.paused_until is not None and now >= self.pipeline.paused_until:
+            self.pipeline.paused_until = None
         if now >= self.local_deadline:
             self.deadline_passed(now)
         # A session that is CONNECTED and not bound is on its way to a server that serves.
@@ -290,6 +292,8 @@ class SessionClient:
             due = min(due, self.signs.due_at)
         if self.state is ConnectionState.CONNECTED:
             due = min(due, self.signs.doubtful_at)
+        if self.pipeline.paused_until is not None:
+            due = min(due, self.pipeline.paused_until)
         return due
 
     def effects(self, now: float) -> SessionEffects:
@@ -435,6 +439,7 @@ class SessionClient:
 
     def _close_session(self, now: float) -> None:
         self.pipeline.pace_bytes = math.inf  # what is not sent now never is
+        self.pipeline.paused_until = None
         self._sender.send_waiting(self.session.id, now)
         self._sender.ask(now, FrameType.CLOSE_SESSION, self.session.id)
 
@@ -519,7 +524,7 @@ class SessionClient:
         first, code, message = fields
         if not self.bound:
             return
-        if self.traffic.refused(first, code, message, self._effects):
+        if self.traffic.refused(first, code, message, now, self._effects):
             # Those may be in the log from before: they keep their sequences, and come again.
             reason = f"refused what was sent again: {message}"
             self.connector.drop(self.connector.number, reason, now)

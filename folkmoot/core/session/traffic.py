@@ -30,6 +30,8 @@ from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.queries import Reads
 from folkmoot.core.session.resources import Target, Targets
 
+PAUSE_S = 0.05
+"""Before a command is sent again that an overloaded server has refused."""
 _FRAME_OVERHEAD_BYTES = 64
 """What a frame has beside its operations, at most."""
 
@@ -38,6 +40,7 @@ class _Close(Command):
     """Says that this client does not use a resource any more."""
 
     __slots__ = ("_left", "_targets")
+    keeps_place = True
 
     def __init__(self, targets: Targets, left: Target) -> None:
         super().__init__(targets.directory, "close", ([left.id],))
@@ -182,20 +185,28 @@ class Traffic:
         found = (one.error for one in effects.answers[begin:])
         return next((error for error in found if isinstance(error, SessionEnded)), None)
 
-    def refused(self, first: int, code: str, message: str, effects: SessionEffects) -> bool:
+    def refused(
+        self, first: int, code: str, message: str, now: float, effects: SessionEffects
+    ) -> bool:
         """Take a REFUSED_COMMANDS frame; tell whether some of it must be sent again.
 
         Where the disk is full, that is said of one frame. What was sent behind it was not looked
         at, and some of it may well be taken (a release, a delete): it is sent again, in its place.
+        Under overload the same goes for each command that `keeps_place`, after a pause.
         """
         end = self.pipeline.frame_end(first)
         freed, again = self.pipeline.refused(first)
         if code == StorageFull.code:
-            behind = [command for command in freed if command.sequence > end]
-            freed = freed[: len(freed) - len(behind)]
-            if behind:
-                self.reads.repeat_behind(behind[0].number)
-                self.pipeline.take_back(behind)
+            kept = [command for command in freed if command.sequence > end]
+            freed = freed[: len(freed) - len(kept)]
+        else:
+            kept = [command for command in freed if command.keeps_place]
+            freed = [command for command in freed if not command.keeps_place]
+            if kept:
+                self.pipeline.paused_until = now + PAUSE_S
+        if kept:
+            self.reads.repeat_behind(kept[0].number)
+            self.pipeline.take_back(kept)
         for command in freed:
             finish(command, from_wire(code, message), effects)
         return again

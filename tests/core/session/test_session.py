@@ -19,6 +19,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest
+from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from tests.core.client_driver import Driver
@@ -964,3 +965,39 @@ def test_a_sequential_read_is_no_older_than_the_answer_to_a_command() -> None:
     client.read(client.opened(), Consistency.SEQUENTIAL)
     client.turn()
     assert client.frames(FrameType.READ)[0][2] == 20
+
+
+# what keeps its place under overload
+
+
+class GivingBack(Command):
+    keeps_place = True
+
+
+def refused_with_others() -> Driver:
+    """A client whose `leave` was refused between two others, and which has issued `join` since."""
+    client = Driver().ready()
+    target = client.opened()
+    before = client.issue(target)
+    client.core.issue(GivingBack(target, "leave", ()))
+    after = client.do(target)
+    client.sent.clear()
+    client.receive(FrameType.REFUSED_COMMANDS, 2, "overloaded", "full")
+    assert client.answers == [before, after]
+    client.do(target, "join")
+    return client
+
+
+def test_what_keeps_its_place_is_sent_first_after_a_pause() -> None:
+    client = refused_with_others()
+    client.wait(0.9 * PAUSE_S)
+    assert not client.frames(COMMANDS)
+    client.wait(0.2 * PAUSE_S)
+    assert [(one[1], names(one)) for one in client.frames(COMMANDS)] == [(2, ["leave", "join"])]
+
+
+def test_closing_ends_the_pause() -> None:
+    client = refused_with_others()
+    client.core.close(client.now)
+    client.turn()
+    assert [names(one) for one in client.frames(COMMANDS)] == [["leave", "join"]]

@@ -1,0 +1,79 @@
+"""What gives something back is not overtaken when an overloaded server refuses it."""
+
+from __future__ import annotations
+
+import gc
+
+import anyio
+import pytest
+
+import folkmoot
+from tests.primitives.test_nothing_left_behind import run
+from tests.refusals import refusing, refusing_once
+
+REFUSED_S = 0.03
+"""The refusal has arrived by then, and the command has not been sent again."""
+
+
+def test_a_refused_leave_does_not_remove_the_next_member_of_that_name() -> None:
+    """Reproduces two clients with one name, and the same shards, for good."""
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        group, leaving = a.group("g"), anyio.Event()
+
+        async def old() -> None:
+            async with group.join("old", name="w"):
+                leaving.set()
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(old)
+            await leaving.wait()
+            await anyio.sleep(REFUSED_S)
+            async with group.join("new", name="w"):
+                await anyio.sleep(1)
+                assert await b.group("g").members() == {"w": "new"}
+
+    with refusing_once(b"leave"):
+        run(program)
+
+
+def test_a_party_is_not_counted_with_its_own_cancelled_wait() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        barrier = a.barrier("b", parties=2)
+        with anyio.move_on_after(1):
+            await barrier.wait()
+        await anyio.sleep(REFUSED_S)
+        with pytest.raises(folkmoot.OperationTimeout):
+            await barrier.wait(timeout=1)
+
+    with refusing_once(b"withdraw"):
+        run(program)
+
+
+def test_a_sequential_read_sees_the_withdrawal_before_it() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        lock = a.lock("l")
+        async with b.lock("l"):
+            with anyio.move_on_after(1):
+                await lock.acquire()
+            assert not (await lock.describe(consistency="sequential")).waiters
+
+    with refusing_once(b"withdraw"):
+        run(program)
+
+
+def test_a_resource_is_collected_although_its_close_was_refused() -> None:
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        lock = a.lock("idle")
+        async with lock:
+            await anyio.sleep(5)
+        del lock
+        gc.collect()
+        armed.append(True)
+        await anyio.sleep(5)
+        assert not armed
+        assert (await b.explain("idle")).type is None
+
+    armed: list[bool] = []
+    with refusing(lambda frame: b"close" in frame and bool(armed) and armed.pop()):
+        run(program)
