@@ -178,9 +178,9 @@ def replay(
 ) -> int:
     """Ask what was so at some entry, or time, of the log in the data directory DIRECTORY.
 
-    COMMAND is one that asks a cluster: ls (the default), inspect, explain, get, keys, items,
-    counter, group. Its server must be stopped, or DIRECTORY a copy; nothing in it changes. What was
-    before the log was last compacted is known no more.
+    COMMAND is one that asks a cluster: ls (the default), inspect, explain, locks, get, keys,
+    items, counter, group, registry. Its server must be stopped, or DIRECTORY a copy; nothing in it
+    changes. What was before the log was last compacted is known no more.
     """
     from folkmoot.cli.app import program
     from folkmoot.cli.offline import stopped_member

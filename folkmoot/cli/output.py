@@ -142,13 +142,14 @@ class Output:
         right: Iterable[str] = (),
         empty: str = "",
         note: str = "",
+        essential: int = 2,
     ) -> None:
         """Rows as a table. `columns` maps each key to its heading; a heading stands on terminals
         only.
 
         JSON has all keys of the rows, and a terminal as many of the first as fit. `right` names
         columns that are aligned to the right; `empty` is said (on a terminal) when there are no
-        rows, and `note` below the table.
+        rows, and `note` below the table. The first `essential` columns are wrapped, never left out.
         """
         found = list(rows)
         if self.as_json:
@@ -162,7 +163,7 @@ class Output:
             from folkmoot.cli.tables import FittingTable
 
             cells = [{key: printable(plain(row.get(key))) for key in columns} for row in found]
-            last_first = tuple(columns)[:1:-1]  # the first two are what the table is about
+            last_first = tuple(columns)[essential:][::-1]
             table = FittingTable(columns, cells, right=right, expendable=last_first)
             self.console().print(table)
             if note:

@@ -129,7 +129,7 @@ def explain(options: Options, name: str, token: int | None) -> int:
     """Tell what has happened lately to the resource NAME: who got a lock, and why he lost it.
 
     In a pipe: time, what, client, token, sentence. Exits with 1 when nothing is known of NAME, or
-    the grant with that TOKEN has not ended.
+    of an end of the grant with that TOKEN. Of a queue it knows only the items of lost workers.
     """
     import attrs
 

@@ -418,10 +418,14 @@ def group(options: Options, name: str) -> int:
 
 @click.command(cls=CliCommand)
 @click.argument("name", type=NAME)
-@click.argument("service", required=False)
+@click.argument("service", type=NAME, required=False)
 @click.pass_obj
 def registry(options: Options, name: str, service: str | None) -> int:
-    """List the instances in the registry NAME, healthy or not: all, or those of one SERVICE."""
+    """List the instances in the registry NAME, healthy or not: all, or those of one SERVICE.
+
+    \b
+    folkmoot registry services api
+    """
     import attrs
 
     from folkmoot.cli.connect import with_cluster
@@ -440,7 +444,7 @@ def registry(options: Options, name: str, service: str | None) -> int:
             "is_healthy": "healthy",
             "metadata": "metadata",
         }
-        options.out.table(rows, columns, empty="There are none.")
+        options.out.table(rows, columns, empty="There are none.", essential=len(columns))
         if not rows:
             await tell_if_absent(cluster, options, "registry", name)
         return ExitCode.OK

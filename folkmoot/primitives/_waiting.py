@@ -6,6 +6,7 @@ The machine behind it is in `_waiting_machine.py`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import anyio
@@ -19,6 +20,7 @@ from folkmoot.core.errors import (
     CommandError,
     OperationTimeout,
     OutcomeUnknown,
+    ResourceBroken,
     ResourceDeleted,
     SessionExpired,
     StorageFull,
@@ -128,8 +130,9 @@ class _Requests:
             return None  # it was never sent
         withdrawn = self._withdraw(WaitingMachine.withdraw, request)
         with anyio.move_on_after(client.config.connect_timeout_s if asks else LAST_S) as scope:
-            if await withdrawn.wait():
-                return None
+            with suppress(ResourceDeleted, ResourceBroken):  # it may have counted before that
+                if await withdrawn.wait():
+                    return None
         if scope.cancelled_caught:
             call.abandon()
             self._withdraw(self._abandon, request)

@@ -85,8 +85,10 @@ class Registry(Mapped[Instance]):
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]
     ) -> list[Instance]:
         """Return the instances of a service, in a fixed order; also those that are `unhealthy`."""
-        found = await self._map.items(prefix=_prefix(service), **options)
-        found = [item for item in found if item[0].rpartition("/")[0] == service]
+        items = await self._map.items(prefix=_prefix(service), **options)
+        found: list[tuple[str, object]] = [
+            item for item in items if item[0].rpartition("/")[0] == service
+        ]
         found.sort(key=lambda item: _age(item[0]))
         readable = (one for _, one in found if isinstance(one, Instance))
         return [one for one in readable if one.is_healthy or unhealthy]

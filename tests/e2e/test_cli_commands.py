@@ -408,7 +408,9 @@ def test_a_command_runs_at_its_times(run: Run, start: Start) -> None:
     assert run("group", "nobody").out == ""
 
 
-def test_a_registry_is_listed(run: Run, cluster: LocalCluster) -> None:
+def test_a_registry_is_listed(
+    run: Run, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert "there is no registry 'shop'" in run("registry", "shop").err
     with (
         folkmoot.sync.open(cluster.url) as client,
@@ -421,9 +423,17 @@ def test_a_registry_is_listed(run: Run, cluster: LocalCluster) -> None:
             {"service": "api/v2", "address": "b:80", "is_healthy": False, "metadata": {}},
         ]
         [line] = run("registry", "shop", "api").out.splitlines()
-        assert line.startswith("api\ta:80\t")
+        assert line.replace(" ", "") == 'api\ta:80\ttrue\t{"zone":1}'
         assert run("registry", "shop", "web").out == ""
         assert run("registry", "shop", "").code == ExitCode.USAGE
+        ill.set_metadata({"long": "x" * 500})
+        monkeypatch.setattr(
+            "folkmoot.cli.output.Output.is_terminal",
+            property(lambda _: True, lambda *_: None),
+            raising=False,
+        )
+        shown = run("registry", "shop").out
+        assert ("metadata" in shown, shown.count("x")) == (True, 500)
 
 
 def test_a_lock_is_taken_from_a_holder_that_does_not_end(run: Run, start: Start) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import django
 import pytest
+from asgiref.sync import markcoroutinefunction
 from django.conf import settings
 from django.db import connection, connections
 from django.db.transaction import atomic, on_commit
@@ -114,8 +115,9 @@ def test_a_function_whose_body_would_run_after_the_transaction_is_refused(table:
     for function in (generator, coroutine, contextmanager(generator)):
         with pytest.raises(folkmoot.UsageError, match=r"generator|async def"):
             transaction("late")(function)()
-    with pytest.raises(folkmoot.UsageError, match="sync_to_async"):
-        transaction("late")(coroutine)
+    for view in (coroutine, markcoroutinefunction(lambda: None)):  # as `View.as_view` does
+        with pytest.raises(folkmoot.UsageError, match="sync_to_async"):
+            transaction("late")(view)
     assert cluster().lock("late").describe().holder is None
 
 

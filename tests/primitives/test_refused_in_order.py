@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import gc
+from contextlib import nullcontext
 
 import anyio
 import pytest
@@ -76,4 +78,23 @@ def test_a_resource_is_collected_although_its_close_was_refused() -> None:
 
     armed: list[bool] = []
     with refusing(lambda frame: b"close" in frame and bool(armed) and armed.pop()):
+        run(program)
+
+
+@pytest.mark.parametrize("has_passed", [False, True])
+def test_a_withdrawal_that_meets_a_deletion_hides_no_answer(has_passed: bool) -> None:
+    """Reproduces a party that was counted, and got ResourceDeleted."""
+    busy = [True]
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        waiting = asyncio.create_task(a.barrier("b", parties=2).wait(timeout=1))
+        await anyio.sleep(1.1)
+        if has_passed:
+            assert await b.barrier("b", parties=2).wait() == 1
+        await b.delete("b")
+        busy.clear()
+        with nullcontext() if has_passed else pytest.raises(folkmoot.ResourceDeleted):
+            assert await waiting == 0
+
+    with refusing(lambda frame: b"withdraw" in frame and bool(busy)):
         run(program)

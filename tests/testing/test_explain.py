@@ -290,8 +290,11 @@ def test_a_time_that_is_no_time_of_day_is_shown_in_seconds() -> None:
 
 
 def test_a_queue_names_the_item_that_a_worker_has_lost() -> None:
+    tokens: list[int] = []
+
     async def work() -> None:
-        async with folkmoot.open(name="worker-1") as cluster, cluster.queue("films").take():
+        async with folkmoot.open(name="worker-1") as cluster, cluster.queue("films").take() as task:
+            tokens.append(task.token)
             await anyio.sleep(60)
 
     async def story(simulation: Simulation) -> None:
@@ -301,6 +304,7 @@ def test_a_queue_names_the_item_that_a_worker_has_lost() -> None:
             await anyio.sleep(2)
             simulation.kill(worker)
             await anyio.sleep(15)
-            assert f", item {item}: nothing was heard" in str(await cluster.explain("films"))
+            told = await cluster.explain("films")
+            assert f", item {item}: nothing was heard" in str(told.why(tokens[0]))
 
     simulate(story, seed=1)

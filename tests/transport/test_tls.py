@@ -56,18 +56,22 @@ def test_a_flood_of_key_updates_ends_the_connection(tmp_path: Path) -> None:
     assert "records without data" in server.failure
 
 
+@pytest.mark.parametrize(
+    ("method", "failing"), [("decrypt", "read"), ("encrypt", "write"), ("shake", "do_handshake")]
+)
 def test_an_error_of_another_socket_is_a_failure_and_is_not_raised(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    method: str, failing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Some Pythons raise here what an earlier write of the thread has met (CPython #148594)."""
     client, server, end = pair(tmp_path)
     server.shake(end)
 
-    def read(*_: object) -> bytes:
+    def fail(*_: object) -> bytes:
         raise BrokenPipeError(32, "Broken pipe")
 
-    monkeypatch.setattr("ssl.SSLObject.read", read)
-    assert server.decrypt(client.encrypt(b"a")) == b""
+    data = client.encrypt(b"a")
+    monkeypatch.setattr(f"ssl.SSLObject.{failing}", fail)
+    assert getattr(server, method)(data) == b""
     assert server.failure == "TLS: Broken pipe"
 
 

@@ -16,7 +16,6 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cache, partial, wraps
-from inspect import iscoroutinefunction
 from typing import Any, ParamSpec, TypeVar
 
 import folkmoot.sync
@@ -75,6 +74,8 @@ class FencedTransaction:
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
         """Give each call a transaction. That of a generator or an `async def` raises UsageError."""
+        from asgiref.sync import iscoroutinefunction  # it knows class-based views, too
+
         if iscoroutinefunction(function):
             raise UsageError(
                 f"{function!r} is `async def`, and Django's transactions need a thread: decorate a "
