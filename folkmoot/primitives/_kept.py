@@ -214,6 +214,7 @@ class _Joining(Insistent):
     """A `join` that is sent until it succeeds: another may have the name, or the disk be full."""
 
     __slots__ = ("_rejoin",)
+    keeps_place = False  # its value may be that of an update which was refused along with it
 
     def __init__(self, rejoin: _Rejoin) -> None:
         super().__init__(rejoin.resource, GroupMachine.join, *rejoin.args())

@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.testing import Simulation, simulate
 from tests.primitives.test_nothing_left_behind import run
 from tests.refusals import refusing, refusing_once
 
@@ -98,3 +99,20 @@ def test_a_withdrawal_that_meets_a_deletion_hides_no_answer(has_passed: bool) ->
 
     with refusing(lambda frame: b"withdraw" in frame and bool(busy)):
         run(program)
+
+
+def test_a_refused_update_is_not_published_by_joining_again() -> None:
+    async def member(simulation: Simulation) -> None:
+        async with folkmoot.open() as cluster, cluster.group("g").join("OLD", name="w") as me:
+            simulation.partition("member", seconds=30)
+            await anyio.sleep(10)
+            with pytest.raises(folkmoot.Overloaded):
+                await me.update("NEW")
+            await anyio.sleep(10)
+            assert await cluster.group("g").members() == {"w": "OLD"}
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(member, simulation, name="member")
+
+    with refusing_once(b"NEW"):
+        simulate(main, seed=1)

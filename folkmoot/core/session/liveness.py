@@ -104,15 +104,21 @@ class SignsOfLife:
         return now >= self.alive_at + self.timeout_s / 2
 
     def sent(self) -> None:
-        """A sign goes out, and with it the acknowledgement of all that has come so far."""
-        self.due_at = self._planned_at
-        self._events = self._event_bytes = self._result_bytes = 0
+        """A sign goes out, and with it the acknowledgement of all that has come so far.
+
+        For answers only a keep-alive counts: a server that keeps too many of them holds the
+        session's commands back, and so the acknowledgement that those carry.
+        """
+        self._events = self._event_bytes = 0
+        if self._result_bytes <= self._result_bytes_max:
+            self.due_at = self._planned_at
 
     def number_keep_alive(self, now: float) -> int:
         """Number the keep-alive that goes out now."""
         self._number += 1
         self._keep_alives.append((self._number, now))
         self._planned_at = now + self.timeout_s / 3
+        self._result_bytes = 0
         self.sent()
         return self._number
 
@@ -146,7 +152,7 @@ class SignsOfLife:
             self.due_at = -NEVER
 
     def received_results(self, count: int, size_bytes: int) -> None:
-        """The answers to so many commands are to be acknowledged with the next sign."""
+        """The answers to so many commands are to be acknowledged."""
         self._result_bytes += RESULTS_BYTES + ANSWER_BYTES * count + size_bytes
         if self._result_bytes > self._result_bytes_max:
             self.due_at = -NEVER
@@ -155,6 +161,7 @@ class SignsOfLife:
         """The connection is lost, and whatever was under way on it."""
         self._keep_alives.clear()
         self._resumed_at = -NEVER
+        self._result_bytes = 0
         self.sent()
 
 

@@ -88,11 +88,14 @@ def test_a_sign_is_due_at_once_when_a_small_share_of_what_servers_keep_is_exceed
             signs.received_events(what == "events", what == "bytes of events")
         assert signs.due_at < 100.0
         signs.sent()
+        assert (signs.due_at < 100.0) == (what == "bytes of answers"), "those need a keep-alive"
+        signs.number_keep_alive(100.0)
 
 
 def test_what_came_on_a_lost_connection_makes_no_sign_due() -> None:
     signs = signs_of_life()
     signs.received_events(LIMITS.session_events_max, 0)
+    signs.received_results(1, LIMITS.session_result_bytes_max)
     signs.forget()
     assert signs.due_at == 110.0
 

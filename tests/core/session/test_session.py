@@ -1001,3 +1001,14 @@ def test_closing_ends_the_pause() -> None:
     client.core.close(client.now)
     client.turn()
     assert [names(one) for one in client.frames(COMMANDS)] == [["leave", "join"]]
+
+
+def test_answers_are_acknowledged_by_keep_alives_although_commands_go_out() -> None:
+    """Reproduces a stall until the next planned one: the server held those commands back."""
+    client = Driver(config(session_result_bytes_max=80_000)).ready()
+    target = client.opened()
+    client.do(target)
+    for sequence in range(2, 8):
+        client.issue(target)
+        client.results(sequence, 30 + sequence, bytes(4000))
+    assert [one[1] for one in client.frames(FrameType.KEEP_ALIVE)] == [4, 7]
