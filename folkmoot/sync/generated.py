@@ -1708,7 +1708,10 @@ class Registry(Proxy[_registry.Registry]):
         return self._run(lambda: self._async.instances(service, unhealthy=unhealthy, **options))
 
     def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Return a healthy instance, another one each time; None where there is none."""
+        """Return a healthy instance, or None. This object takes those of each service in turn.
+
+        It begins at random, so that new objects and processes do not all go to the same one.
+        """
         return self._run(lambda: self._async.pick(service, **options))
 
     def services(self, **options: Unpack[ReadOptions]) -> list[str]:

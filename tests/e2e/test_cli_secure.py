@@ -22,7 +22,7 @@ pytestmark = pytest.mark.e2e
 PROGRAM = sys.executable, "-m", "folkmoot"
 LINES = [
     "set m k v; get m k; keys m; items m; watch m --initial --count 1; ls; inspect m; del m k",
-    "counter c add 1; resource delete c; pub t hello; group g; latch l set 1",
+    "counter c add 1; resource delete c; pub t hello; group g; registry r; latch l set 1",
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
     "access ls; token ls",

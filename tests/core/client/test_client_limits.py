@@ -163,10 +163,10 @@ def test_many_bytes_of_answers_are_acknowledged_at_once() -> None:
     for sequence in (2, 3):
         client.do(target)
         client.results(sequence, 30 + sequence, b"x" * 6_000)
-    assert [frame[1] for frame in client.frames(FrameType.KEEP_ALIVE)] == []
+    assert [frame[1] for frame in client.frames(FrameType.KEEP_ALIVE)] == [3]
     client.do(target)
     client.results(4, 40, b"x" * 11_000)
-    assert [frame[1] for frame in client.frames(FrameType.KEEP_ALIVE)] == [4]
+    assert [frame[1] for frame in client.frames(FrameType.KEEP_ALIVE)] == [3, 4]
 
 
 def test_limits_that_are_not_known_or_not_told_change_nothing() -> None:
