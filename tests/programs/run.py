@@ -20,6 +20,7 @@ import anyio
 
 import folkmoot
 from folkmoot.core.client_frames import commands_header
+from folkmoot.core.state import context
 from folkmoot.testing import Simulation, simulate
 from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
@@ -59,7 +60,10 @@ def run(seed: int, plan: Plan) -> World:
             raise Wrong(world.problems[0])
         return world
 
-    tables = PORTIONS if plan.low_bounds else {}, LIMITS if plan.low_limits else {}
+    portions = dict(PORTIONS) if plan.low_bounds else {}
+    if "nested_locks" in plan.steps:  # their deadlocks are found only within WALKED_MAX waiters
+        portions.pop("primitives._grant_queue", None)
+    tables = portions, LIMITS if plan.low_limits else {}
     with lowered(seed, *tables) as bounds, refusing(lambda frame: _is_refused(world, frame)):
         return simulate(main, seed=seed)
 
@@ -239,6 +243,8 @@ class Run:
         excused: list[type[Exception]] = [Failed, *turn.excused]
         if plan.outbox_max < ROOMY or plan.refused_part:
             excused.append(folkmoot.Overloaded)
+        if context.FLOOD_MAX == 0 and "changes come faster" in str(error):
+            excused.append(folkmoot.Overloaded)  # nearly each change cuts a watch then
         if plan.low_limits:
             excused.append(folkmoot.LimitExceeded)
         if plan.has("delete"):

@@ -97,6 +97,7 @@ def test_what_came_on_a_lost_connection_makes_no_sign_due() -> None:
     signs.received_events(LIMITS.session_events_max, 0)
     signs.received_results(1, LIMITS.session_result_bytes_max)
     signs.forget()
+    signs.received_results(0, LIMITS.session_result_bytes_max // 8 - RESULTS_BYTES)
     assert signs.due_at == 110.0
 
 

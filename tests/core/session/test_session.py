@@ -18,7 +18,7 @@ from folkmoot.core.errors import (
     SessionExpired,
 )
 from folkmoot.core.session.pipeline import Command
-from folkmoot.core.session.queries import AdminRequest
+from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
@@ -990,9 +990,13 @@ def refused_with_others() -> Driver:
 
 def test_what_keeps_its_place_is_sent_first_after_a_pause() -> None:
     client = refused_with_others()
+    ends_at = client.now + PAUSE_S
     client.wait(0.9 * PAUSE_S)
     assert not client.frames(COMMANDS)
-    client.wait(0.2 * PAUSE_S)
+    assert client.core.deadline() == ends_at
+    client.now = ends_at
+    client.core.tick(ends_at)
+    client.turn()
     assert [(one[1], names(one)) for one in client.frames(COMMANDS)] == [(2, ["leave", "join"])]
 
 
@@ -1012,3 +1016,34 @@ def test_answers_are_acknowledged_by_keep_alives_although_commands_go_out() -> N
         client.issue(target)
         client.results(sequence, 30 + sequence, bytes(4000))
     assert [one[1] for one in client.frames(FrameType.KEEP_ALIVE)] == [4, 7]
+
+
+def test_events_need_no_keep_alive_where_commands_go_out() -> None:
+    client = Driver().ready()
+    client.issue(client.opened())
+    client.event(31, 0, *range(LimitsConfig().session_events_max // 256 + 1))
+    assert client.frames(COMMANDS)[-1][3] == 31
+    assert not client.frames(FrameType.KEEP_ALIVE)
+
+
+def test_what_is_answered_right_behind_resuming_is_not_sent_again() -> None:
+    client = Driver().ready()
+    target = client.opened()
+    client.do(target, "a")
+    client.do(target, "b")
+    client.sent.clear()
+    client.core.pipeline.resume()
+    client.results(2, 30, "A")
+    assert [(one[1], names(one)) for one in client.frames(COMMANDS)] == [(3, ["b"])]
+
+
+def test_small_reads_of_many_parts_do_not_share_a_frame() -> None:
+    client = Driver().ready()
+    target = client.opened()
+    client.sent.clear()
+    for _ in range(2):
+        query = Query(target, "get", (), Consistency.LINEARIZABLE, 0)
+        query.surplus = client.core.reads.frame_bytes // 2
+        client.core.read(query)
+    client.turn()
+    assert len(client.frames(FrameType.READ)) == 2
