@@ -10,6 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.primitives.barrier_machine import BarrierMachine
 from folkmoot.testing import Simulation, simulate
 from tests.primitives.test_nothing_left_behind import run
 from tests.refusals import refusing, refusing_once
@@ -83,7 +84,10 @@ def test_a_resource_is_collected_although_its_close_was_refused() -> None:
 
 
 @pytest.mark.parametrize("has_passed", [False, True])
-def test_a_withdrawal_that_meets_a_deletion_hides_no_answer(has_passed: bool) -> None:
+@pytest.mark.parametrize("end", [folkmoot.ResourceDeleted, folkmoot.ResourceBroken])
+def test_a_withdrawal_that_meets_the_end_of_its_resource_hides_no_answer(
+    has_passed: bool, end: type[Exception], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Reproduces a party that was counted, and got ResourceDeleted."""
     busy = [True]
 
@@ -92,9 +96,14 @@ def test_a_withdrawal_that_meets_a_deletion_hides_no_answer(has_passed: bool) ->
         await anyio.sleep(1.1)
         if has_passed:
             assert await b.barrier("b", parties=2).wait() == 1
-        await b.delete("b")
+        if end is folkmoot.ResourceDeleted:
+            await b.delete("b")
+        else:
+            monkeypatch.setattr(BarrierMachine, "tell", lambda *_: 1 / 0)
+            with pytest.raises(end):
+                await b.barrier("b", parties=2).wait(timeout=0.5)
         busy.clear()
-        with nullcontext() if has_passed else pytest.raises(folkmoot.ResourceDeleted):
+        with nullcontext() if has_passed else pytest.raises(end):
             assert await waiting == 0
 
     with refusing(lambda frame: b"withdraw" in frame and bool(busy)):
