@@ -1,0 +1,1 @@
+"""The public surface, and programs written against earlier releases."""

@@ -1,0 +1,43 @@
+"""Nothing leaves the public surface or changes incompatibly. Additions are allowed."""
+
+import pytest
+
+import folkmoot
+from tests.surface import python_api, record
+
+
+def test_recorded_surface_is_intact():
+    old = record.recorded()
+    kinds = {name.split()[0] for name in old}
+    assert kinds >= {"folkmoot:open", "command", "setting", "status", "route", "metric"}
+    found = list(record.breaks(old, record.current(old)))
+    assert not found, "\n".join(found)
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_compatible"),
+    [
+        (lambda a, b=1, *, c=None: 0, True),
+        (lambda a=0, b=1, *, c=None, d=2: 0, True),
+        (lambda a, b=1, c=None: 0, True),
+        (lambda a, b=1: 0, False),
+        (lambda a, b=2, *, c=None: 0, False),
+        (lambda a, b=1, *, c: 0, False),
+        (lambda x, b=1, *, c=None: 0, False),
+        (lambda a, *, b=1, c=None: 0, False),
+        (lambda a, /, b=1, *, c=None: 0, False),
+        (lambda a, d=0, b=1, *, c=None: 0, False),
+        (lambda a, b=1, *, c=None, d: 0, False),
+    ],
+)
+def test_signature_changes(changed, is_compatible):
+    old = {"f": list(python_api.parameters(lambda a, b=1, *, c=None: 0))}
+    new = {"f": list(python_api.parameters(changed)), "added": []}
+    assert any(record.breaks(old, new)) is not is_compatible
+
+
+def test_removed_method_is_reported(monkeypatch):
+    name = "folkmoot:Cluster.lock"
+    monkeypatch.setattr(folkmoot, "Cluster", type("Cluster", (), {}))
+    found = record.breaks({name: record.recorded()[name]}, {name: python_api.describe(name)})
+    assert list(found) == [f"{name} was removed"]
