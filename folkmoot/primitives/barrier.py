@@ -24,7 +24,7 @@ from folkmoot.primitives.barrier_machine import BarrierMachine, BarrierState
 
 @attrs.frozen
 class Gathered:
-    """More wait, or fewer, or it was broken or mended."""
+    """The number of waiters changed, or the barrier was broken or reset."""
 
     waiting: int
     is_broken: bool
@@ -33,18 +33,17 @@ class Gathered:
 
 @attrs.frozen
 class BarrierDescription:
-    """A barrier's state, for operators."""
+    """The state of a barrier."""
 
     parties: int
-    """So many go on together."""
+    """Number of parties needed to pass the barrier."""
     is_broken: bool
     waiting: int
-    """How many wait."""
+    """Total number of waiters."""
     waiters: tuple[Waits, ...]
-    """The first of them, in order."""
+    """The first waiters, in order of arrival."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
     @classmethod
     def of(cls, found: BarrierState) -> BarrierDescription:
@@ -64,12 +63,9 @@ BarrierChange = Gathered | Resync[BarrierDescription]
     }
 )
 class Barrier(Waiting):
-    """So many parties wait for each other, in all processes that use its name.
+    """A reusable barrier at which a fixed number of parties wait for each other.
 
-    Making one does no I/O, and one object serves any number of tasks, each a party of its own.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not counted any more) or OutcomeUnknown.
+    Create one with `cluster.barrier(name, parties)`. Each waiting task is one party.
     """
 
     @staticmethod
@@ -80,11 +76,20 @@ class Barrier(Waiting):
         return config
 
     async def wait(self, *, timeout: Duration | None = None) -> int:
-        """Wait until all parties do; return the place in which this one came, from 0 on.
+        """Wait until all parties have arrived.
 
-        So one of them, and only one, may do what is to be done once per round. Cancelled, or out of
-        time (OperationTimeout), it is not counted any more. Raises BarrierBroken where it is
-        broken, or becomes so.
+        A party that is cancelled, times out or loses its session no longer counts. The others keep
+        waiting.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            This party's arrival position, from 0 to `parties - 1`, unique within the round.
+
+        Raises:
+            BarrierBroken: The barrier is broken, or was aborted or reset during the wait.
+            OperationTimeout: The timeout expired.
         """
         position, _ = await self._wait(BarrierMachine.wait, timeout=timeout, wanted="all parties")
         if position is None:
@@ -92,23 +97,41 @@ class Barrier(Waiting):
         return int(position)
 
     async def abort(self, **options: Unpack[WriteOptions]) -> None:
-        """Break it: who waits, and who comes later, gets BarrierBroken, until `reset`."""
+        """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._write(BarrierMachine.abort, **options)
 
     async def reset(self, **options: Unpack[WriteOptions]) -> None:
-        """Begin anew. Who waits gets BarrierBroken."""
+        """Restore the barrier to its initial state. Current waiters get `BarrierBroken`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._write(BarrierMachine.reset, **options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> BarrierDescription:
-        """Return how many wait for how many, and who."""
+        """Return the barrier's state and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(BarrierMachine.describe, **options)
         return BarrierDescription.of(found)
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[BarrierChange]:
-        """Return a watch of how many wait, to be entered with `async with`.
+        """Watch the number of waiters.
 
-        It yields Gathered and, where changes were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Gathered` events. A `Resync` replaces missed
+            events; its snapshot is a `BarrierDescription`.
         """
 
         def gathered(fields: Any, revision: int) -> Gathered:

@@ -30,28 +30,27 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class Moved:
-    """Some came, entered, or left."""
+    """Parties arrived at, entered or left the double barrier."""
 
     waiting: int
-    """How many wait to enter."""
+    """Number of parties waiting to enter."""
     inside: int
     revision: int
 
 
 @attrs.frozen
 class DoubleBarrierDescription:
-    """A double barrier's state, for operators."""
+    """The state of a double barrier."""
 
     parties: int
-    """So many enter together."""
+    """Number of parties that enter together."""
     inside: int
     waiting: int
-    """How many wait to enter."""
+    """Number of parties waiting to enter."""
     waiters: tuple[Waits, ...]
-    """The first of them, in order."""
+    """The first waiters, in order of arrival."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
     @classmethod
     def of(cls, found: DoubleBarrierState) -> DoubleBarrierDescription:
@@ -77,12 +76,11 @@ DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
 
 @instead({"with": "async with barrier:", "await": "await barrier.enter()"})
 class DoubleBarrier(Waiting):
-    """So many parties begin together, and end together: `async with barrier:`.
+    """A barrier that makes a fixed number of parties start and finish together.
 
-    Making one does no I/O, and one object serves any number of tasks, each a party of its own.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not inside any more) or OutcomeUnknown.
+    Create one with `cluster.double_barrier(name, parties)` and use `async with barrier`. Each task
+    is one party. A party whose block raises, or whose session ends, leaves without waiting for the
+    others.
     """
 
     _abandon = DoubleBarrierMachine.abandon
@@ -95,10 +93,16 @@ class DoubleBarrier(Waiting):
         return config
 
     async def enter(self, *, timeout: Duration | None = None) -> None:
-        """Wait until all parties want to enter; then all do.
+        """Wait until all parties have arrived, then enter.
 
-        Cancelled, or out of time (OperationTimeout), it is not counted any more. Who comes while
-        others are inside waits for the next round.
+        A party that is cancelled or times out no longer counts. One that arrives while others are
+        inside waits for the next round.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
         """
         party, _ = await self._wait(
             DoubleBarrierMachine.enter, timeout=timeout, wanted="all parties"
@@ -112,10 +116,17 @@ class DoubleBarrier(Waiting):
         self._keep(self._client.session_id, party)
 
     async def leave(self, *, timeout: Duration | None = None) -> None:
-        """Leave, and wait until all have: a cancellation or a timeout ends this wait alone, and
-        another `leave` goes on waiting.
+        """Leave the barrier and wait until all parties have left.
 
-        Raises NotHeld where no party of this client is inside.
+        The party leaves even if the call is cancelled or times out. Call `leave()` again to resume
+        waiting.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            NotHeld: No party of this client is inside.
+            OperationTimeout: The timeout expired.
         """
         self._client.check_alone(f"to leave {self!r}")
         party, wanted = self._party(), "all parties to leave"
@@ -163,17 +174,27 @@ class DoubleBarrier(Waiting):
             self._resource.insist(DoubleBarrierMachine.abandon, party.number)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
-        """Return how many wait for how many, and how many are inside."""
+        """Return the waiters and the number of parties inside.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(DoubleBarrierMachine.describe, **options)
         return DoubleBarrierDescription.of(found)
 
     def watch(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[DoubleBarrierChange]:
-        """Return a watch of how many wait and are inside, to be entered with `async with`.
+        """Watch the number of parties waiting and inside.
 
-        It yields Moved and, where changes were missed, Resync with a description as its snapshot.
-        With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Moved` events. A `Resync` replaces missed
+            events; its snapshot is a `DoubleBarrierDescription`.
         """
 
         def moved(fields: Any, revision: int) -> Moved:

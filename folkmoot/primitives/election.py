@@ -76,27 +76,27 @@ _RELEASE_S = 2.0
 
 @attrs.frozen
 class Leader(Generic[V]):
-    """A leader, present or past."""
+    """A current or former leader."""
 
     token: int
-    """The reign's fencing token."""
+    """Fencing token of the leadership term."""
     value: V | None
-    """What it proclaims of itself; None: nothing."""
+    """The value that the leader published, or `None`."""
     since: float
-    """Log time in seconds at which the reign began."""
+    """Log time at which the term began, in seconds."""
     session: int
     client: str
     """The name of the session's client."""
     number: int
-    """Its number as a candidate."""
+    """The leader's candidate number."""
 
 
 @attrs.frozen
 class Candidate(Generic[V]):
-    """A candidate that waits to lead."""
+    """A candidate waiting to be elected."""
 
     number: int
-    """Names the candidacy: for promote, transfer_to, evict and resign."""
+    """Identifies the candidate in `promote()`, `transfer_to()`, `evict()` and `resign()`."""
     value: V | None
     priority: int
     since: float
@@ -107,21 +107,20 @@ class Candidate(Generic[V]):
 
 @attrs.frozen
 class ElectionDescription(Generic[V]):
-    """An election's leader and candidates, for operators."""
+    """The leader and candidates of an election."""
 
     leader: Leader[V] | None
     candidates: tuple[Candidate[V], ...]
-    """Who waits, in order: the first CANDIDATES_LISTED_MAX of them."""
+    """The first waiting candidates, in order. Long queues are truncated."""
     waiting: int
-    """How many wait."""
+    """Total number of waiting candidates."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
 @attrs.frozen
 class Elected(Generic[V]):
-    """A reign began."""
+    """A leadership term began."""
 
     leader: Leader[V]
     revision: int
@@ -137,17 +136,17 @@ class Proclaimed(Generic[V]):
 
 @attrs.frozen
 class Vacant:
-    """A reign ended. If a candidate waits, the next one begins in the same entry."""
+    """A leadership term ended. `Elected` follows if a candidate was waiting."""
 
     token: int
     cause: str
-    """"resigned", "evicted" or "expired"."""
+    """One of `"resigned"`, `"evicted"` and `"expired"`."""
     revision: int
 
 
 @attrs.frozen
 class CandidateJoined(Generic[V]):
-    """A candidate waits to lead."""
+    """A candidate joined the queue."""
 
     candidate: Candidate[V]
     revision: int
@@ -155,10 +154,10 @@ class CandidateJoined(Generic[V]):
 
 @attrs.frozen
 class CandidateLeft:
-    """A candidate waits no longer: it leads, or has given up, or is gone."""
+    """A candidate left the queue because it was elected, withdrew or was removed."""
 
     candidate: int
-    """Its number."""
+    """The candidate's number."""
     revision: int
 
 
@@ -174,7 +173,7 @@ _WORDS = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
 
 
 class Term(Grant, Generic[V]):
-    """A reign: `token`, `fence`, `check()`, `proclaim(value)`, `resign()`."""
+    """The grant for one leadership term."""
 
     def __init__(self, holding: Holding, values: Values[V]) -> None:
         super().__init__(holding)
@@ -182,20 +181,28 @@ class Term(Grant, Generic[V]):
 
     @property
     def number(self) -> int:
-        """The leader's number as a candidate."""
+        """The leader's candidate number."""
         return int(self._holding.answer[0])
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
-        """Change what the leader says of itself; return the revision. Watches hear Proclaimed.
+        """Publish a new value for the leader. Watchers receive `Proclaimed`.
 
-        Raises NotHeld (not applied) once the reign has ended.
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: The term has ended.
         """
         data = _encode(self._values, value)
         resource = self._holding.resource
         return await resource.command(ElectionMachine.proclaim, self.token, data, timeout=timeout)
 
     async def resign(self) -> None:
-        """End the reign now, as `release` does: the rest of the body is not guarded any more."""
+        """End the term now, like `release()`. The rest of the block runs unguarded."""
         await self.release()
 
 
@@ -210,13 +217,11 @@ class Term(Grant, Generic[V]):
     }
 )
 class Election(Proxy, Generic[V]):
-    """An election that candidates in any process take part in.
+    """Leader election among candidates in any number of processes.
 
-    Making one does no I/O, and one object serves any number of tasks. A candidate's value is what
-    others see of it: an address, say. None, and no bytes at all, mean that it says nothing.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
+    Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
+    order. Each can publish a value, such as its address. A value that encodes to zero bytes is read
+    back as `None`.
     """
 
     _waits_by = ("acquire",)
@@ -240,16 +245,21 @@ class Election(Proxy, Generic[V]):
     def lead(
         self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
     ) -> Guarded[Term[V]]:
-        """Lead around a body: `async with election.lead(value="me") as term`.
+        """Lead for the duration of an `async with` block.
 
-        Entering waits until elected, at most for `timeout` (0: not for others). The body is
-        cancelled when the leadership is lost, and LeadershipLost is raised in any case. A body that
-        ends by itself, or by an error of its own, resigns.
+        Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
+        is lost, the block is cancelled.
 
-        Cancelled, the candidacy is withdrawn, and a reign that began meanwhile is over. Entering
-        raises ElectionTimeout (withdrawn), Unavailable (withdrawn) where with a timeout of 0 the
-        cluster could not be asked, LeadershipLost where the candidacy was evicted, UsageError where
-        this task leads or waits already, and SessionExpired (withdrawn).
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            An async context manager that yields the term.
+
+        Raises:
+            LeadershipLost: Leadership was lost before the block ended.
         """
         return Guarded(
             lambda: self.acquire(value=value, priority=priority, timeout=timeout),
@@ -259,10 +269,25 @@ class Election(Proxy, Generic[V]):
     async def acquire(
         self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
     ) -> Term[V]:
-        """Wait until elected; return the term. Prefer `lead`: this guards no code, and it is up to
-        you to call `term.resign()`, or to enter the term.
+        """Become a candidate and wait to be elected.
 
-        Raises as entering `lead` does.
+        Prefer `lead()`. With this method you must enter the term or call `term.resign()` yourself.
+        Cancelling the call withdraws the candidate and ends a term that began in the meantime.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            The leadership term.
+
+        Raises:
+            ElectionTimeout: The timeout expired. The candidate is withdrawn.
+            LeadershipLost: The candidate was evicted or resigned while waiting.
+            UsageError: The calling task is already the leader or a candidate.
+            Unavailable: `timeout` is 0 and no server responded.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         data = _encode(self._values, value)
         holding = Holding(self._resource, self._claims, _WORDS)
@@ -281,12 +306,19 @@ class Election(Proxy, Generic[V]):
         value: V | None = None,
         priority: int = 0,
     ) -> R:
-        """Campaign for ever, and call `function(term)` whenever elected; return what it returns.
+        """Call a function each time this candidate is elected, until the function returns.
 
-        Deposed, the call is cancelled, and the campaign goes on at the end of the queue: also after
-        `resign`, an eviction, the loss of a session, an outage and a full disk. What the function
-        raises ends it, unless that is the loss of the leadership or of what was going on at that
-        moment.
+        If leadership is lost, the function is cancelled. The candidate then rejoins the queue. It
+        does so after `resign()`, eviction, session expiry, an outage or a full disk. Exceptions
+        from the function propagate unless the loss of leadership caused them.
+
+        Args:
+            function: Called with the `Term`.
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+
+        Returns:
+            The function's return value.
         """
         check_function(function)
         while True:
@@ -306,16 +338,28 @@ class Election(Proxy, Generic[V]):
             await anyio.sleep(_RETRY_S)
 
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
-        """Return who leads, or None."""
+        """Return the current leader, or `None` if there is none.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(ElectionMachine.leader, **options)
         return None if found is None else _leader(self._values, found)
 
     async def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
-        """Return who waits to lead, in order."""
+        """Return the waiting candidates in order. Long queues are truncated.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return (await self.describe(**options)).candidates
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
-        """Return who leads, who waits in which order, and since when."""
+        """Return the current leader and the waiting candidates.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(ElectionMachine.describe, **options)
         leader, values = found["leader"], self._values
         return ElectionDescription(
@@ -331,10 +375,17 @@ class Election(Proxy, Generic[V]):
         *,
         timeout: Duration | None = None,
     ) -> int:
-        """End a candidacy of this client, leading or waiting, or all; return how many.
+        """Withdraw this client's candidates, whether leading or waiting.
 
-        Its task gets LeadershipLost with the cause "resigned". A leader's body is cancelled, and
-        the leadership passes when that has ended, which may be after this has returned.
+        Each affected task gets `LeadershipLost` with the cause `"resigned"`. The next leader is
+        elected once the old leader's block has exited, which can be after this call returns.
+
+        Args:
+            candidate: The candidate or its number. `None` selects all of this client's candidates.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The number of candidates withdrawn.
         """
         number = None if candidate is None else _number(candidate)
         holding = self._claims.held()
@@ -352,9 +403,17 @@ class Election(Proxy, Generic[V]):
         return count
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
-        """Change the value of the leader, who is of this client; return the revision.
+        """Publish a new value for this client's leader. Watchers receive `Proclaimed`.
 
-        Watches hear Proclaimed. Raises NotHeld (not applied) where no task of this client leads.
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: This client is not the leader.
         """
         holding = self._claims.held()
         if holding is None:
@@ -364,37 +423,64 @@ class Election(Proxy, Generic[V]):
     async def promote(
         self, candidate: Candidate[V] | int, *, timeout: Duration | None = None
     ) -> bool:
-        """Put a candidate at the head of the queue; False where it does not wait (any more)."""
+        """Move a candidate to the front of the queue.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
+        """
         return await self._order(ElectionMachine.promote, candidate, timeout)
 
     async def transfer_to(
         self, candidate: Candidate[V] | int, *, timeout: Duration | None = None
     ) -> bool:
-        """Put a candidate at the head and ask the leader to go; False where it does not wait.
+        """Move a candidate to the front of the queue and ask the leader to step down.
 
-        The leader's body is cancelled, and when it has ended the candidate leads: so not yet when
-        this returns, and never at the same time. A leader that does not end can be evicted.
+        The candidate is elected once the leader's block has exited, so the two never overlap. This
+        call does not wait for that. Use `evict()` on a leader that does not stop.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
         """
         return await self._order(ElectionMachine.transfer, candidate, timeout)
 
     async def evict(
         self, candidate: Candidate[V] | Leader[V] | int, *, timeout: Duration | None = None
     ) -> bool:
-        """End a candidacy, leading or waiting, at once; False where there is none.
+        """Remove a leader or waiting candidate immediately.
 
-        A leader's body is cancelled when the event arrives, so for a moment two may run; only the
-        token tells them apart. Watches hear Vacant.
+        An evicted leader keeps running until it is notified, so it can overlap with its successor;
+        only fencing protects against that. Watchers receive `Vacant`.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the candidate existed.
         """
         return await self._order(ElectionMachine.evict, candidate, timeout)
 
     def watch(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[ElectionChange[V]]:
-        """Return a watch of the reigns, in order, to be entered with `async with`.
+        """Watch the leader. Iteration raises `ResourceDeleted` if the election is deleted.
 
-        It yields Elected, Proclaimed and Vacant and, where some were missed, Resync with the
-        present Leader (or None) as its snapshot. With `initial`, a Resync comes first. Once the
-        election is deleted it raises ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Elected`, `Proclaimed` and `Vacant` events. A
+            `Resync` replaces missed events; its snapshot is the current `Leader` or `None`.
         """
         values = self._values
 
@@ -412,10 +498,16 @@ class Election(Proxy, Generic[V]):
     def watch_candidates(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[CandidateChange[V]]:
-        """Return a watch of who waits to lead, to be entered with `async with`.
+        """Watch the queue of candidates.
 
-        It yields CandidateJoined and CandidateLeft and, where some were missed, Resync with the
-        first candidates, in order, as its snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
+            `Resync` replaces missed events; its snapshot is the result of `candidates()`.
         """
         values = self._values
 

@@ -26,28 +26,27 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class CountedDown:
-    """Something was counted."""
+    """The latch's count changed."""
 
     count: int | None
-    """The rest; None while nobody has said how much there is in all."""
+    """The remaining count, or `None` if no client has set the initial count."""
     revision: int
 
 
 @attrs.frozen
 class LatchDescription:
-    """A latch's count and waiters, for operators."""
+    """The count and waiters of a latch."""
 
     count: int | None
-    """The rest; None while nobody has said how much there is in all."""
+    """The remaining count, or `None` if no client has set the initial count."""
     done: int
-    """What was counted."""
+    """The total counted down so far."""
     waiting: int
-    """How many wait."""
+    """Total number of waiters."""
     waiters: tuple[Waits, ...]
-    """The first of them, in order."""
+    """The first waiters, in order of arrival."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
 LatchChange = CountedDown | Resync[LatchDescription]
@@ -55,15 +54,11 @@ LatchChange = CountedDown | Resync[LatchDescription]
 
 @instead({"with": "await latch.wait()", "async with": "await latch.wait()"})
 class Latch(Waiting):
-    """A number that is counted down, and waited for to be 0.
+    """A countdown latch that releases its waiters when the count reaches 0.
 
-    Making one does no I/O, and one object serves any number of tasks. Who counts need not know the
-    `count`: it is said by the first operation of a latch that was given one, also if that comes
-    last. With a count of 1 it is a gate: `count_down()` opens it, and `reset(1)` closes it again.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied); and
-    ConditionFailed (not applied) where the latch was given another count before.
+    Create one with `cluster.latch(name, count)`. Only one client needs to supply the count, and
+    others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
+    opens it and `reset(1)` closes it.
     """
 
     _waits_by = ("wait",)
@@ -75,10 +70,18 @@ class Latch(Waiting):
     async def count_down(
         self, n: int = 1, *, key: str = "", **options: Unpack[WriteOptions]
     ) -> int | None:
-        """Count down by `n`, not below 0; return the rest. At 0, all who wait go on.
+        """Decrease the count, stopping at 0.
 
-        `key`: what is counted, which is 1, and once however often it is said: so that work that is
-        done again counts once.
+        Args:
+            n: The amount to subtract. Must be 1 if `key` is given.
+            key: An idempotency key. Repeated calls with the same key count once.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The remaining count, or `None` if no client has set the initial count.
+
+        Raises:
+            ConditionFailed: The latch was already given a different initial count.
         """
         check_text(key, "key")
         if key and n != 1:
@@ -87,36 +90,63 @@ class Latch(Waiting):
         return await self._write(LatchMachine.count_down, *args, **options)
 
     async def reset(self, count: int, **options: Unpack[WriteOptions]) -> None:
-        """Count anew, down from this, for everybody."""
+        """Restart the countdown for all clients.
+
+        Args:
+            count: The new initial count.
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._write(LatchMachine.reset, integer(count, "count", 0), **options)
         if self._count is not None:
             self._count = count
 
     async def wait(self, *, timeout: Duration | None = None) -> None:
-        """Wait until the count is 0, at most for `timeout`; then OperationTimeout is raised.
+        """Wait until the count is 0.
 
-        It goes on through the loss of a session: then a 0 that came and went between may be missed.
+        The wait continues after session expiry, but can miss a latch that opened and was reset
+        between the two sessions.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            ConditionFailed: The latch was already given a different initial count.
         """
         operation = LatchMachine.wait, self._count
         await self._wait(*operation, timeout=timeout, wanted="a count of 0", again=(None,))
 
     async def count(self, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the rest; None if this latch has no `count`, and nobody has said one yet."""
+        """Return the remaining count, or `None` if the initial count is not known yet.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found = await self.describe(**options)
         if found.count is None and self._count is not None:
             return max(0, self._count - found.done)
         return found.count
 
     async def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
-        """Return the count, and who waits."""
+        """Return the count and the waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(LatchMachine.describe, **options)
         return _description(found)
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LatchChange]:
-        """Return a watch of the count, to be entered with `async with`.
+        """Watch the count.
 
-        It yields CountedDown and, where changes were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `CountedDown` events. A `Resync` replaces
+            missed events; its snapshot is a `LatchDescription`.
         """
         source = LatchMachine.describe, {"changed": CountedDown}, _description
         return self._watch(*source, initial=initial, buffer=buffer)

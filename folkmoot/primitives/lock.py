@@ -35,20 +35,19 @@ from folkmoot.primitives.lock_machine import LockMachine, LockState
 
 @attrs.frozen
 class LockDescription:
-    """A lock's holder and waiters, for operators."""
+    """The holder and waiters of a lock."""
 
     holder: Party | None
     waiters: tuple[Party, ...]
-    """In order, the first PARTIES_LISTED_MAX of them."""
+    """The first waiters, in queue order. Long queues are truncated."""
     waiting: int
-    """How many wait."""
+    """Total number of waiters."""
     lock_delay: float
-    """Seconds."""
+    """Configured delay after a holder is lost, in seconds."""
     delayed: float
-    """Seconds of log time left of the delay after a lost holder; 0: none runs."""
+    """Seconds of log time left in the current lock delay, or 0."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
 @attrs.frozen
@@ -65,7 +64,7 @@ class Granted:
 
 @attrs.frozen
 class Released:
-    """The holder has given the lock back."""
+    """The holder released the lock."""
 
     token: int
     revision: int
@@ -73,12 +72,12 @@ class Released:
 
 @attrs.frozen
 class Lost:
-    """The lock was taken from its holder."""
+    """The holder lost the lock without releasing it."""
 
     token: int
     cause: Literal["expired", "evicted", "handed over"]
-    """The holder's session ended; or an operator broke the lock; or another process took it over,
-    which Granted tells next.
+    """`"expired"` if its session ended, `"evicted"` if the lock was broken, or `"handed over"` if
+    another process took over the grant. A hand-over is followed by `Granted`.
     """
     revision: int
 
@@ -100,13 +99,11 @@ LockChange = Granted | Released | Lost | Resync[LockDescription]
     }
 )
 class Lock(Entered):
-    """A fair lock that one task at a time holds, in all processes that use its name.
+    """A fair distributed lock with fencing tokens.
 
-    Making one does no I/O, and one object serves any number of tasks. The grant is what is owned:
-    several tasks of one client wait for each other as those of different clients do.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.lock(name)` and hold it with `async with lock as held`. Waiters are
+    served in FIFO order. The lock is not reentrant. Tasks can share one object, and they exclude
+    each other just as separate clients do.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)
@@ -124,11 +121,22 @@ class Lock(Entered):
     def hold(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold the lock around a body: `async with lock.hold(timeout=5) as held`.
+        """Hold the lock for the duration of an `async with` block.
 
-        Entering raises as `acquire` does. When the lock is lost the body is cancelled, before
-        another session can have it, and LockLost is raised in any case.
-        A body that ends by itself, or by an error of its own, releases.
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the lock. If
+        the lock is lost, the block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
         """
         return Guarded(
             lambda: self.acquire(timeout=timeout, ttl=ttl, label=label), f"{self!r}.hold()"
@@ -137,27 +145,42 @@ class Lock(Entered):
     async def acquire(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait for the lock, at most for `timeout`; return the grant. Watches hear Granted.
+        """Wait for the lock and acquire it.
 
-        Prefer `hold`: nothing is guarded until the grant is entered with `async with`, and a grant
-        that is forgotten is held until the session ends. A `timeout` of 0 does not wait for others.
+        Prefer `hold()`. This grant guards no code until you enter it with `async with`, and you
+        must release it yourself. Cancelling the call withdraws the request and releases a lock that
+        was granted in the meantime.
 
-        `ttl`: held for longer, the body is cancelled, and the lock passes on when that has ended,
-        or at once if the grant was not entered; `extend` gives more time. Without it a lock is
-        held for as long as its session lives.
-        `label`: what operators see in `describe`.
+        When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
+        immediately if the grant was never entered.
 
-        Cancelled, the wait is withdrawn, and the lock given back if it was granted meanwhile.
-        Raises LockTimeout (not held, withdrawn), UsageError where this task has the lock already or
-        waits for it, SessionExpired (not held), and LimitExceeded where too many wait.
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant, which carries the fencing token.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling task already holds or is waiting for this lock.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+            LimitExceeded: The lock has too many waiters.
         """
         return await self._obtain(LockMachine.acquire, timeout, *claim_options(ttl, label))
 
     async def acquire_nowait(self) -> Grant:
-        """Take the lock if it is free; return the grant.
+        """Acquire the lock only if it is free.
 
-        Raises WouldBlock where the cluster says that it is not, to its holder as well; and
-        Unavailable (not held) where no server could be asked, after `connect_timeout_s`.
+        Returns:
+            The grant.
+
+        Raises:
+            WouldBlock: The lock is not free, even if the caller is its holder.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
             return await self.acquire(timeout=0)
@@ -167,34 +190,59 @@ class Lock(Entered):
     async def break_lock(
         self, *, token: int | None = None, timeout: Duration | None = None
     ) -> int | None:
-        """Take the lock from its holder: for operators. Return the token broken, None if none.
+        """Forcibly release the lock and end any lock delay.
 
-        The next in the queue is granted in the same entry, and the holder is told: its body is
-        cancelled when the event arrives, so for a moment two bodies may run. Only the token tells
-        them apart. With `token`, NotHeld (not applied) is raised where that is not the holder's.
-        A delay after a lost holder ends as well. Watches hear Lost.
+        The next waiter is granted the lock immediately. The old holder keeps running until it is
+        notified, so the two can overlap; only fencing protects against that. Watchers receive
+        `Lost`.
+
+        Args:
+            token: Break the lock only if the holder has this fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The old holder's token, or `None` if there was no holder.
+
+        Raises:
+            NotHeld: `token` is not the current holder's token.
         """
         broken = await self._resource.command(LockMachine.break_lock, token, timeout=timeout)
         return broken or None
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LockChange]:
-        """Return a watch of who holds the lock, to be entered with `async with`.
+        """Watch the lock's holder. Iteration raises `ResourceDeleted` if the lock is deleted.
 
-        It yields Granted, Released and Lost and, where some were missed, Resync with a description
-        as its snapshot. With `initial`, a Resync comes first. Once the lock is deleted it raises
-        ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Granted`, `Released` and `Lost` events. A
+            `Resync` replaces missed events; its snapshot is a `LockDescription`.
         """
         changes = {"granted": _granted, "freed": _freed}
         source = LockMachine.describe, changes, _description
         return self._watch(*source, initial=initial, buffer=buffer)
 
     async def peek(self, **options: Unpack[ReadOptions]) -> str | None:
-        """Return the name of the client that is next in line, or None where nobody waits."""
+        """Look up the first waiter.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            Its client name, or `None` if there are no waiters.
+        """
         found, _ = await self._read(LockMachine.peek, **options)
         return found
 
     async def describe(self, **options: Unpack[ReadOptions]) -> LockDescription:
-        """Return who holds the lock, who waits for it in which order, and since when."""
+        """Return the current holder and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(LockMachine.describe, **options)
         return _description(found)
 

@@ -33,22 +33,26 @@ G = TypeVar("G", bound=Any)
 
 
 class Grants(dict[str, G]):
-    """The grants of several locks by name. Each has a token and a `fence` of its own."""
+    """The grants of several locks, keyed by lock name. Each has its own fencing token."""
 
     def check(self) -> None:
-        """Raise LockLost unless all are held."""
+        """Verify that every lock is still held.
+
+        Raises:
+            LockLost: One of the locks was lost.
+        """
         for grant in self.values():
             grant.check()
 
     @property
     def held(self) -> bool:
-        """Whether all are held."""
+        """Whether every lock is still held."""
         return all(grant.held for grant in self.values())
 
 
 @instead({"with": "async with cluster.locks(...):", "await": "async with cluster.locks(...):"})
 class Locks:
-    """All of some locks around a body: `async with cluster.locks("a", "b", timeout=5) as held`."""
+    """Several locks acquired together: `async with cluster.locks("a", "b") as held`."""
 
     def __init__(
         self,
@@ -65,9 +69,14 @@ class Locks:
         self._stack: AsyncExitStack | None = None
 
     async def obtain(self) -> Grants[Grant]:
-        """Wait for all of them, at most for the timeout; return the grants by name.
+        """Acquire all the locks without guarding a block. Prefer `async with`.
 
-        Nothing is guarded yet: `async with` does both.
+        Returns:
+            The grants, keyed by lock name. You must release each one.
+
+        Raises:
+            LockTimeout: The timeout expired. None of the locks is held.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
         client = next(iter(self._locks.values()))._client  # noqa: SLF001 - of the same kit
         await client.stay()

@@ -80,39 +80,40 @@ LOAD_S = 1.0
 
 @attrs.frozen
 class QueueItem(Generic[V]):
-    """An item that nobody works on."""
+    """A waiting or dead-lettered queue item."""
 
     id: int
     value: V
     attempts: int
-    """How often it was delivered."""
+    """Number of deliveries so far."""
     reason: str
-    """If it is dead: what its last worker said."""
+    """For a dead-lettered item, the reason for its last failure."""
 
 
 @attrs.frozen
 class QueueDescription:
-    """What is in a queue, for operators."""
+    """The item counts, workers and limits of a queue."""
 
     ready: int
-    """Also those that wait for an older one with the same key."""
+    """Items awaiting delivery, including those blocked by an older item with the same key."""
     delayed: int
     delivered: int
     dead: int
     waiting: int
-    """How many wait for an item."""
+    """Number of consumers waiting for an item."""
     delivered_to: tuple[tuple[int, str, int], ...]
-    """Of the first: session, client's name, item."""
+    """`(session, client name, item ID)` for the first items in progress."""
     size_max: int
+    """The current size limit. See `Queue.limit()`."""
     attempts_max: int
-    """The limits that are in force: see `limit`."""
+    """The current limit on deliveries per item."""
 
 
 class Task(Grant, Generic[V]):
-    """An item that this task works on: `value`, `attempt`, `token`, `check()`.
+    """The grant for a queue item that is being processed.
 
-    `async with task` acknowledges it when the body ends, and lets it `fail` when that raises. A
-    body that is cancelled gives it back as if it had never been taken.
+    `async with task` acknowledges the item if the block succeeds, and fails it if the block raises
+    an `Exception`. Any other interruption puts the item back without counting the attempt.
     """
 
     def __init__(self, holding: Holding, values: Values[V], retry_delay_s: float) -> None:
@@ -121,13 +122,13 @@ class Task(Grant, Generic[V]):
         answer = holding.answer if _token(holding.answer) else holding.note
         self.id: int = answer[1]
         self.attempt: int = answer[2]
-        """The how many-th delivery this is, from 1 on."""
+        """The number of this delivery, starting at 1."""
         self._values = values
         self._data: bytes | None = answer[3]
 
     @cached_property
     def value(self) -> V:
-        """What was put."""
+        """The item's value, or an `Undecodable` if it cannot be decoded."""
         return self._values.decode_among("", self._data or b"")
 
     async def load(self, timeout_s: float | None) -> None:
@@ -161,23 +162,33 @@ class Task(Grant, Generic[V]):
         await super().body_ended(error)
 
     async def release(self) -> None:
-        """Acknowledge the item, which is done, and gone. Raises NotHeld where it was lost."""
+        """Acknowledge the item and remove it from the queue.
+
+        Raises:
+            NotHeld: The item was lost before it was acknowledged.
+        """
         await super().release()
 
     async def fail(
         self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
     ) -> None:
-        """Give the item back: it comes again after a delay, or is dead after too many attempts.
+        """Schedule the item for a retry, or dead-letter it if no attempts remain.
 
-        `delay`: instead of the queue's `retry_delay`, which is doubled with each attempt.
-        `is_hopeless`: it is dead at once. `reason`: what operators see of a dead one.
+        Args:
+            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
+                each attempt, up to one hour.
+            is_hopeless: Dead-letter the item immediately.
+            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+
+        Raises:
+            NotHeld: The item was already lost.
         """
         self._holding.check_alone()
         self._has_failed(delay, bool(is_hopeless), reason)
         await super().release()
 
     async def put_back(self) -> None:
-        """Give the item back as if it had never been taken: it comes again at once."""
+        """Return the item for immediate redelivery without counting the attempt."""
         self._holding.check_alone()
         self._holding.words = _UNTOUCHED
         await super().release()
@@ -206,11 +217,10 @@ class Task(Grant, Generic[V]):
     }
 )
 class Queue(Proxy, Generic[V]):
-    """A queue that any number of producers and workers share, in all processes.
+    """A distributed work queue with at-least-once delivery.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
+    again if that worker fails or its session ends.
     """
 
     _waits_by = ("obtain", "get")
@@ -253,10 +263,20 @@ class Queue(Proxy, Generic[V]):
         key: str = "",
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Put an item; return its id. Those of higher `priority` come first.
+        """Add an item to the queue.
 
-        `delay`: it is not delivered before. `key`: not before older ones with the same are done.
-        Raises LimitExceeded (not applied) where the queue is full.
+        Args:
+            value: The item's value.
+            priority: Items with a higher priority are delivered first.
+            delay: Seconds before the item can be delivered.
+            key: Items with the same non-empty key are processed one at a time, in order.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The item's ID.
+
+        Raises:
+            LimitExceeded: The queue is full.
         """
         check_text(key, "key")
         data = self._values.encode("", value)
@@ -265,22 +285,34 @@ class Queue(Proxy, Generic[V]):
         return await self._write(QueueMachine.put, data, rank, delay_ms, key, **options)
 
     def take(self, *, timeout: Duration | None = None) -> Guarded[Task[V]]:
-        """Work on the next item around a body: `async with queue.take() as task`.
+        """Process the next item in an `async with` block.
 
-        Entering waits for one, at most for `timeout`; then TaskTimeout is raised. A body that ends
-        by itself acknowledges the item; one that raises lets it fail, and it comes again later.
-        When the session is lost the body is cancelled, before another worker can have the item, and
-        TaskLost raised.
+        The item is acknowledged if the block succeeds. If the block raises, the item fails as with
+        `Task.fail()`. If the session is lost, the block is cancelled.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            An async context manager that yields the `Task`.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            TaskLost: The item was lost before the block ended.
         """
         return Guarded(lambda: self.obtain(timeout=timeout), f"{self!r}.take()")
 
     async def run(
         self, function: Callable[[Task[V]], Awaitable[object]], *, ends_on_error: bool = False
     ) -> None:
-        """Work for ever: call `function(task)` for one item after the other.
+        """Process items one at a time, forever.
 
-        What it raises lets the item fail, as under `take`, and is logged, or, with `ends_on_error`,
-        ends the work. A lost session, an outage and a full disk only interrupt it.
+        Each item is handled as in `take()`. The loop resumes after session expiry, an outage or a
+        full disk.
+
+        Args:
+            function: Called with each `Task`. An exception fails the item.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         check_function(function)
         while True:
@@ -300,9 +332,19 @@ class Queue(Proxy, Generic[V]):
                     await self._client.sleep(RETRY_S)
 
     async def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
-        """Take the next item without a body: `release()`, when done, or `fail()` is up to you.
+        """Take the next item without guarding a block.
 
-        Prefer `take`: one that is forgotten is worked on until the session ends.
+        Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
+        `put_back()`, or the session ends.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The `Task` for the item.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
         """
         resource, holding = self._resource, Holding(self._resource, self._claims, _DONE)
         left = Budget(timeout)
@@ -318,12 +360,21 @@ class Queue(Proxy, Generic[V]):
         return task
 
     async def get(self, *, timeout: Duration | None = None) -> V:
-        """Take the next item, acknowledge it, and return its value.
+        """Take the next item and acknowledge it immediately.
 
-        Cancelling a task takes nothing. But if the process dies, or Ctrl-C strikes, before the
-        value is used, the item is gone: `take` is safer. The acknowledgement is not waited for; if
-        the session ends before that arrives, the item comes again. With a `timeout` of 0,
-        WouldBlock is raised where there is none.
+        Cancelling the call consumes nothing, but the item is lost if the process crashes or is
+        interrupted before using it. `take()` avoids that. The acknowledgement is sent in the
+        background; if the session ends first, the item is delivered again.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The item's value.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            WouldBlock: `timeout` is 0 and no item is ready.
         """
         try:
             task = await self.obtain(timeout=timeout)
@@ -345,13 +396,23 @@ class Queue(Proxy, Generic[V]):
         return task.value
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return how many items wait for a worker."""
+        """Return the number of ready and delayed items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found = await self.describe(**options)
         return found.ready + found.delayed
 
     async def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the first of those that can be delivered now, in order; they stay there. Of large
-        ones it may be fewer, but one at least. `count` may be 1000.
+        """Look at the next deliverable items without taking them.
+
+        Args:
+            count: Maximum number of items, from 1 to 1,000.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The items in delivery order. Large values can shorten the list, but not to zero.
         """
         if integer(count, "count", 1) > NEXT_MAX:
             raise UsageError(f"next(count={count}): {NEXT_MAX} at most")
@@ -359,7 +420,11 @@ class Queue(Proxy, Generic[V]):
         return [self._item(told) for told in found]
 
     async def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the items that have failed for good."""
+        """Return all dead-lettered items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found: list[QueueItem[V]] = []
         while True:
             after = found[-1].id if found else 0
@@ -369,7 +434,15 @@ class Queue(Proxy, Generic[V]):
             found += [self._item(told) for told in page]
 
     async def retry(self, item: QueueItem[V] | int, **options: Unpack[WriteOptions]) -> bool:
-        """Put a dead item at the end of the queue, as if it were new; say whether it was there."""
+        """Move a dead-lettered item to the back of the queue and reset its attempts.
+
+        Args:
+            item: The item or its ID.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the item was among the dead letters.
+        """
         number = item.id if isinstance(item, QueueItem) else integer(item, "item")
         return await self._write(QueueMachine.retry, number, **options)
 
@@ -380,9 +453,15 @@ class Queue(Proxy, Generic[V]):
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Forget an item that nobody works on, or all dead ones; return how many.
+        """Delete an item that is not in progress, or all dead-lettered items.
 
-        With `if_dead`, an item stays if somebody has retried it since `dead()` listed it.
+        Args:
+            item: The item or its ID. `None` selects all dead-lettered items.
+            if_dead: Delete the item only if it is still dead-lettered.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of items deleted.
         """
         number = item.id if isinstance(item, QueueItem) else item
         if if_dead and number is not None:
@@ -396,14 +475,24 @@ class Queue(Proxy, Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change how many items there may be, and how often each is tried, for everybody."""
+        """Change the queue's limits for all clients.
+
+        Args:
+            size: Maximum number of items. `None` keeps the current limit.
+            attempts: Maximum deliveries per item. `None` keeps the current limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         config = self.configuration(size, attempts)
         await self._write(
             QueueMachine.limit, config.get("size"), config.get("attempts"), timeout=timeout
         )
 
     async def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
-        """Return how many items there are of each kind, and who works on which."""
+        """Return the queue's item counts, workers and limits.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(QueueMachine.describe, **options)
         delivered_to = tuple((session, name, item) for session, name, item in found["delivered_to"])
         return QueueDescription(

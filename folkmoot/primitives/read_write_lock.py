@@ -27,13 +27,11 @@ from folkmoot.primitives.read_write_lock_machine import ReadWriteLockMachine
     }
 )
 class ReadWriteLock(Shared):
-    """A fair lock that many readers or one writer hold, in all processes that use its name.
+    """A fair distributed lock for many readers or one writer.
 
-    Making one does no I/O, and one object serves any number of tasks. A task that reads must not
-    ask to write, nor the other way round: it would wait for itself, and gets UsageError.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
+    cannot starve a writer. The lock is not reentrant and cannot be upgraded: a task that requests
+    it while holding it gets `UsageError`.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)
@@ -42,10 +40,22 @@ class ReadWriteLock(Shared):
     def read(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold it beside other readers: `async with lock.read(timeout=5) as held`.
+        """Hold a shared lock for the duration of an `async with` block.
 
-        Entering raises as `acquire_read` does. When it is lost the body is cancelled, before
-        another session can write, and LockLost is raised in any case.
+        Entering behaves like `acquire_read()` and raises the same errors. If the lock is lost, the
+        block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
         """
         return Guarded(
             lambda: self.acquire_read(timeout=timeout, ttl=ttl, label=label), f"{self!r}.read()"
@@ -54,7 +64,23 @@ class ReadWriteLock(Shared):
     def write(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold it alone: `async with lock.write(timeout=5) as held`. Else as `read`."""
+        """Hold the exclusive lock for the duration of an `async with` block.
+
+        Entering behaves like `acquire_write()` and raises the same errors. If the lock is lost, the
+        block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+        """
         return Guarded(
             lambda: self.acquire_write(timeout=timeout, ttl=ttl, label=label), f"{self!r}.write()"
         )
@@ -62,29 +88,63 @@ class ReadWriteLock(Shared):
     async def acquire_read(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait until it can be read, at most for `timeout`; return the grant. Prefer `read`.
+        """Acquire a shared lock. Prefer `read()`, which releases it for you.
 
-        A `timeout` of 0 does not wait for others. `ttl`: held for longer, the body is cancelled;
-        `extend` gives more time. `label`: what operators see in `describe`.
+        Cancelling the call withdraws the request and releases a lock that was granted in the
+        meantime.
 
-        Cancelled, the wait is withdrawn, and the lock given back if it was granted meanwhile.
-        Raises LockTimeout (not held, withdrawn), UsageError where this task holds it already or
-        waits for it, SessionExpired (not held), and LimitExceeded where too many wait.
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling task already holds or is waiting for this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         return await self._acquire(timeout, ttl, label, writes=False)
 
     async def acquire_write(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait until nobody else holds it, as `acquire_read` does. Prefer `write`."""
+        """Acquire the exclusive lock. Prefer `write()`, which releases it for you.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling task already holds or is waiting for this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
         return await self._acquire(timeout, ttl, label, writes=True)
 
     async def downgrade(
         self, grant: Grant | None = None, *, timeout: Duration | None = None
     ) -> None:
-        """Let a writer go on as a reader, under the same token; nobody writes in between.
+        """Atomically convert a write lock to a read lock with the same token.
 
-        None: what this task has acquired. Raises NotHeld (not applied) where it is not held.
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
         """
         token = self._grant(grant).token
         await self._resource.command(ReadWriteLockMachine.downgrade, token, timeout=timeout)

@@ -40,16 +40,26 @@ class Instance:
 
 
 class Registration(Kept[Instance]):
-    """An instance that is listed while its body runs: `name`, `set_healthy(False)`."""
+    """A registered service instance, returned by `Registry.register()`."""
 
     async def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
-        """Say whether it can be used. Watches hear Changed."""
+        """Set the instance's health. Watchers receive `Changed`.
+
+        Args:
+            is_healthy: Whether clients should use this instance.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         await self._update(lambda old: attrs.evolve(old, is_healthy=is_healthy), timeout)
 
     async def set_metadata(
         self, metadata: dict[str, Any], *, timeout: Duration | None = None
     ) -> None:
-        """Say something else of it: its load, say. Watches hear Changed."""
+        """Replace the instance's metadata. Watchers receive `Changed`.
+
+        Args:
+            metadata: The new metadata.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
 
 
@@ -62,11 +72,10 @@ class Registration(Kept[Instance]):
     }
 )
 class Registry(Mapped[Instance]):
-    """Services and their instances, in all processes that use the registry's name.
+    """A service discovery registry.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
+    registered again if its client opens a new session.
     """
 
     def __init__(self, resource: ResourceHandle) -> None:
@@ -76,7 +85,19 @@ class Registry(Mapped[Instance]):
     def register(
         self, service: str, address: str, metadata: dict[str, Any] | None = None
     ) -> Registration:
-        """Be an instance of a service around a body: `async with registry.register(...) as me`."""
+        """Register a service instance for the duration of an `async with` block.
+
+        Args:
+            service: The service name.
+            address: The address at which clients reach the instance.
+            metadata: Additional data, such as a version or zone.
+
+        Returns:
+            An async context manager that yields the registration.
+
+        Raises:
+            UsageError: `service` is empty or not a string.
+        """
         instance = Instance(address, metadata or {})
         values = self._map._values  # noqa: SLF001 - of the same kit
         return Registration(self._resource, values, _prefix(service), instance)
@@ -84,7 +105,13 @@ class Registry(Mapped[Instance]):
     async def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]
     ) -> list[Instance]:
-        """Return the instances of a service, in a fixed order; also those that are `unhealthy`."""
+        """Return the instances of a service, in a stable order.
+
+        Args:
+            service: The service name.
+            unhealthy: Include unhealthy instances.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         items = await self._map.items(prefix=_prefix(service), **options)
         found: list[tuple[str, object]] = [
             item for item in items if item[0].rpartition("/")[0] == service
@@ -94,9 +121,14 @@ class Registry(Mapped[Instance]):
         return [one for one in readable if one.is_healthy or unhealthy]
 
     async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Return a healthy instance, or None. This object takes those of each service in turn.
+        """Choose a healthy instance by round robin, starting at a random one for each object.
 
-        It begins at random, so that new objects and processes do not all go to the same one.
+        Args:
+            service: The service name.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            An instance, or `None` if the service has no healthy instance.
         """
         found = await self.instances(service, **options)
         if not found:
@@ -109,21 +141,37 @@ class Registry(Mapped[Instance]):
         return found[turn % len(found)]
 
     async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of all services that have an instance, in order."""
+        """Return the sorted names of all services that have an instance.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         names = await self._map.keys(**options)
         return sorted({name.rpartition("/")[0] for name in names} - {""})
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the map that stores the instances.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.describe(**options)
 
     def watch(
         self, service: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[Instance]]:
-        """Return a watch of a service's instances, or of all, to be entered with `async with`.
+        """Watch service instances.
 
-        It yields Changed and Deleted, whose `key` is "SERVICE/NUMBER", and, where some were missed,
-        Resync with all there are. With `initial`, a Resync comes first.
+        Args:
+            service: The service name. An empty string watches all services.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events, keyed by
+            `"SERVICE/NUMBER"`. A `Resync` replaces missed events; its snapshot is the full set of
+            instances.
         """
         if not service:
             return self._map.watch(initial=initial, buffer=buffer)

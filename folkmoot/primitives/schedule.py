@@ -65,24 +65,24 @@ class Occurrences(Protocol):
 
 
 class Firing(Grant):
-    """One occurrence, for which this task works: `due`, `token`, `check()`."""
+    """The grant for one occurrence of a scheduled job."""
 
     def __init__(self, holding: Holding, due: float) -> None:
         super().__init__(holding)
         self.due = due
-        """When it was due: seconds of UTC since 1970."""
+        """The scheduled time, as a Unix timestamp."""
 
 
 @attrs.frozen
 class ScheduleDescription:
-    """A schedule's state, for operators."""
+    """The state of a schedule."""
 
     fired: float
-    """The last occurrence that fired, in seconds of UTC since 1970; 0: none."""
+    """Unix timestamp of the last occurrence that fired, or 0 if none has."""
     worker: Party | None
-    """Who works for it."""
+    """The client that is running the job, if any."""
     waiting: int
-    """Processes that wait for the job before."""
+    """Number of processes waiting for the previous run to finish."""
 
 
 @instead(
@@ -93,9 +93,10 @@ class ScheduleDescription:
     }
 )
 class Schedule(Held):
-    """A job for one of the processes that `run` it, at times that each of them knows.
+    """A recurring job that runs at most once per occurrence across all processes.
 
-    Making one does no I/O.
+    Create one with `cluster.schedule(name, cron)`. An occurrence is not retried if its process
+    crashes.
     """
 
     _words = attrs.evolve(
@@ -109,7 +110,7 @@ class Schedule(Held):
 
     @property
     def next_due(self) -> float:
-        """When it is due next, by this process's clock: in seconds of UTC since 1970."""
+        """Unix timestamp of the next occurrence, according to the local clock."""
         when = self._when()
         return when.after(when.now())
 
@@ -121,12 +122,18 @@ class Schedule(Held):
         overlap: bool = False,
         ends_on_error: bool = False,
     ) -> None:
-        """Call `function(firing)` for each occurrence that this process is the first to fire.
+        """Run the job forever. Call this in every process that is able to run it.
 
-        Run it in all processes that may do the job. It goes on for ever: what the function raises
-        is logged, or, with `ends_on_error`, ends it. `catch_up`: if occurrences passed while nobody
-        ran it, the last of them fires now. While the job before still runs an occurrence is passed
-        over; with `overlap`, the last one is run behind it.
+        Args:
+            function: Called with a `Firing` for each occurrence that this process wins.
+            catch_up: On startup, run the latest missed occurrence, if the schedule has fired
+                before.
+            overlap: If occurrences fall due during a run, run the latest one afterwards instead of
+                skipping it.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
+
+        Raises:
+            UsageError: The schedule was created without a cron expression or interval.
         """
         check_function(function)
         when = self._when()
@@ -158,13 +165,21 @@ class Schedule(Held):
                 due = when.after(max(due, now))
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
-        """Return which occurrence fired last, and who works for it."""
+        """Return the last occurrence that fired and the current worker.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(ScheduleMachine.describe, **options)
         worker = next(map(Party.of, found["holders"]), None)
         return ScheduleDescription(found["fired_ms"] / 1000, worker, found["waiting"])
 
     async def forget(self, **options: Unpack[WriteOptions]) -> None:
-        """Forget which occurrence fired last: for the case that a clock was far ahead."""
+        """Clear the record of the last occurrence, to recover from a clock that was far ahead.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._write(ScheduleMachine.forget, **options)
 
     async def _work(

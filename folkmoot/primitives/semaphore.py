@@ -35,13 +35,11 @@ def _token(answer: Any) -> int:
     }
 )
 class Semaphore(Entered, Shared):
-    """A fair semaphore: as many hold it as it has permits, in all processes that use its name.
+    """A fair distributed semaphore with a fencing token for each grant.
 
-    Making one does no I/O, and one object serves any number of tasks. A task may hold several
-    grants; it may also wait for itself, if others are free only once it has released.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.semaphore(name, permits)`. Requests are served in FIFO order, so a
+    large waiting request blocks later, smaller ones. A task can hold several grants. If it waits
+    for permits that it holds under `async with`, it gets `Deadlock`.
     """
 
     _words = held_words("semaphore", SemaphoreLost, SemaphoreTimeout, _token, is_exclusive=False)
@@ -62,10 +60,23 @@ class Semaphore(Entered, Shared):
         ttl: Duration | None = None,
         label: str = "",
     ) -> Guarded[Grant]:
-        """Hold permits around a body: `async with semaphore.hold(2, timeout=5) as held`.
+        """Hold permits for the duration of an `async with` block.
 
-        Entering raises as `acquire` does. When they are lost the body is cancelled, before another
-        session can have them, and SemaphoreLost is raised in any case.
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the permits.
+        If they are lost, the block is cancelled.
+
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            SemaphoreLost: The permits were lost before the block ended.
         """
         return Guarded(
             lambda: self.acquire(permits, timeout=timeout, ttl=ttl, label=label),
@@ -80,15 +91,27 @@ class Semaphore(Entered, Shared):
         ttl: Duration | None = None,
         label: str = "",
     ) -> Grant:
-        """Wait for permits, all at once, at most for `timeout`; return the grant. Prefer `hold`.
+        """Wait for permits and acquire them all at once.
 
-        `ttl`: held for longer, the body is cancelled; `extend` gives more time. `label`: what
-        operators see in `describe`.
+        Prefer `hold()`, which releases them for you. Cancelling the call withdraws the request and
+        releases permits that were granted in the meantime.
 
-        Cancelled, the wait is withdrawn, and the permits given back if they were granted meanwhile.
-        Raises SemaphoreTimeout (not held, withdrawn), SemaphoreLost where `resize` leaves fewer
-        than are wanted, SessionExpired (not held), and LimitExceeded where there are never so many,
-        or too many wait.
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            SemaphoreTimeout: The timeout expired. The request is withdrawn.
+            SemaphoreLost: `resize()` reduced the size below `permits` during the wait.
+            LimitExceeded: `permits` exceeds the size, or there are too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         count = integer(permits, "permits", 1)
         extras = claim_options(ttl, label)
@@ -96,10 +119,17 @@ class Semaphore(Entered, Shared):
         return await self._obtain(SemaphoreMachine.acquire, timeout, *args, part=count)
 
     async def acquire_nowait(self, permits: int = 1) -> Grant:
-        """Take permits if they are free; return the grant.
+        """Acquire permits only if they are available now.
 
-        Raises WouldBlock where the cluster says that they are not, and Unavailable (not held) where
-        no server could be asked, after `connect_timeout_s`.
+        Args:
+            permits: Number of permits, at least 1.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            WouldBlock: The permits are not available.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
             return await self.acquire(permits, timeout=0)
@@ -107,9 +137,13 @@ class Semaphore(Entered, Shared):
             raise WouldBlock(f"{permits} permits of {self.name!r} are not free") from error
 
     async def drain(self) -> Grant:
-        """Take all permits that are free; return the grant, which has their number as its `part`.
+        """Acquire all available permits.
 
-        Raises WouldBlock where none are.
+        Returns:
+            A grant whose `part` is the number of permits acquired.
+
+        Raises:
+            WouldBlock: No permit is available.
         """
         resource, holding = self._resource, Holding(self._resource, self._claims, self._words)
         try:
@@ -124,9 +158,15 @@ class Semaphore(Entered, Shared):
     async def keep(
         self, grant: Grant | None, permits: int, *, timeout: Duration | None = None
     ) -> None:
-        """Give back all but so many permits of a grant; None: what this task has acquired.
+        """Release some of a grant's permits and keep the rest.
 
-        Raises NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            permits: Number of permits to keep, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
         """
         holding = self._grant(grant)._holding  # noqa: SLF001 - of the same kit
         count = integer(permits, "permits", 1)
@@ -134,10 +174,17 @@ class Semaphore(Entered, Shared):
         holding.part = min(holding.part, count)
 
     async def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
-        """Change how many permits there are, for everybody; return how many there were.
+        """Change the total number of permits for all clients.
 
-        Nobody loses what he holds, so for a while more may be held than there are. Who waits for
-        more than that gets SemaphoreLost. With 0, nobody gets any more.
+        Holders keep their permits, so the number held can temporarily exceed the new size. A waiter
+        that requested more permits than the new size raises `SemaphoreLost`.
+
+        Args:
+            permits: The new size. With 0, no further permits are granted.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The previous size.
         """
         count = integer(permits, "permits", 0)
         return await self._resource.command(SemaphoreMachine.resize, count, timeout=timeout)

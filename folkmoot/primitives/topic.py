@@ -58,7 +58,7 @@ V = TypeVar("V")
 
 
 class TopicRetention(TypedDict, total=False):
-    """The bounds of what a topic keeps: its newest messages; what is not given has a default."""
+    """Limits on the messages that a topic retains. Omitted keys use their defaults."""
 
     count: int
     bytes: int
@@ -86,38 +86,37 @@ class CursorDescription:
 
     name: str
     acknowledged: int
-    """All messages up to this revision have been dealt with."""
+    """The revision up to which all messages are acknowledged."""
     session: int
-    """The consumer's; 0: there is none."""
+    """The active consumer's session ID, or 0 if there is none."""
     client: str
     waiting: int
-    """How many stand by."""
+    """Number of standby consumers."""
 
 
 @attrs.frozen
 class TopicDescription:
-    """A topic's size and configuration, for operators."""
+    """The size, retention settings and readers of a topic."""
 
     newest: int
-    """The newest message's revision; 0: there never was one."""
+    """Revision of the newest message, or 0 if none was ever published."""
     floor: int
-    """The revision of the newest message that is gone; 0: none is."""
+    """Revision of the newest discarded message, or 0 if none was discarded."""
     retained: int
-    """More than `count_max` while some cursor holds what it has not acknowledged."""
+    """Number of retained messages. Unacknowledged messages can push it above `count_max`."""
     retained_bytes: int
     count_max: int
-    """How many of the newest are retained, acknowledged or not."""
+    """Number of recent messages retained regardless of acknowledgement."""
     bytes_max: int
     age_max: float | None
     """Seconds of log time."""
     subscribers: int
-    """Sessions that subscribe."""
+    """Number of subscribed sessions."""
     cursors: tuple[CursorDescription, ...]
-    """Those furthest behind first, then by name; LISTED_MAX of them at most."""
+    """The cursors, furthest behind first and then by name. Long lists are truncated."""
     cursor_count: int
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
 @instead(
@@ -134,13 +133,9 @@ class TopicDescription:
     }
 )
 class Topic(Proxy, Generic[V]):
-    """A topic with messages of type V.
+    """A publish/subscribe topic with ordered messages, retention and durable cursors.
 
-    Making one does no I/O. An operation that is cancelled, or runs out of time, may have been sent
-    and applied all the same; nothing is ever applied twice.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
+    Create one with `cluster.topic(name)`. All readers see messages in the same order.
     """
 
     def __init__(
@@ -174,22 +169,36 @@ class Topic(Proxy, Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision that was published through this object."""
+        """The highest revision published through this object."""
         return self._revision
 
     async def publish(self, message: V, **options: Unpack[WriteOptions]) -> int:
-        """Publish a message to all who subscribe; return its revision."""
+        """Publish a message.
+
+        Args:
+            message: The value to publish.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The message's revision.
+        """
         data = self._values.encode("", message)
         revision = await self._write(TopicMachine.publish, data, **options)
         self._revision = max(self._revision, revision)
         return revision
 
     def subscribe(self, *, since: int | None = None, buffer: int = BUFFER_MESSAGES) -> Messages[V]:
-        """Return a live reader, to be entered: `async with topic.subscribe() as messages`.
+        """Subscribe to messages: `async with topic.subscribe() as messages`.
 
-        It yields each Message that is published from then on; with `since`, those above that
-        revision first, 0 being all that are retained. Resync, with a Gap as its snapshot, says
-        which ones are gone. A reader more than `buffer` behind goes on with the retained messages.
+        Args:
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            An async context manager and iterator of `Message` objects. A `Resync` whose snapshot is
+            a `Gap` reports messages that are no longer retained.
         """
         return Messages(self._resource, self._make, since, buffer)
 
@@ -201,11 +210,26 @@ class Topic(Proxy, Generic[V]):
         auto_ack: bool = True,
         buffer: int = BUFFER_MESSAGES,
     ) -> Consumer[V]:
-        """Return a durable reader: `async with topic.cursor("billing") as messages`.
+        """Read from a durable cursor: `async with topic.cursor("billing") as messages`.
 
-        Entering waits until this is the cursor's one consumer, and makes the cursor if it is new:
-        from now on, or above the revision `since` (0: all that is retained). With `auto_ack`,
-        asking for the next message acknowledges those before; else call `message.ack()`.
+        Entering creates the cursor if necessary and waits to become its only active consumer.
+        Unacknowledged messages are delivered again to the next consumer.
+
+        Args:
+            name: The cursor's name.
+            since: For a new cursor, start after this revision. 0 starts with the oldest retained
+                message, and `None` with the next one published.
+            auto_ack: Acknowledge each message when the next is requested. If false, call
+                `message.ack()`.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            An async context manager and iterator of `Delivery` objects. A `Resync` whose snapshot
+            is a `Gap` reports messages that are no longer retained.
+
+        Raises:
+            UsageError: `name` is empty or not a string.
         """
         if type(name) is not str or not name:
             raise UsageError(f"{self!r}: a cursor needs a name, not {name!r}")
@@ -213,19 +237,34 @@ class Topic(Proxy, Generic[V]):
         return Consumer(self._resource, name, since, reader, auto_ack)
 
     async def delete_cursor(self, name: str, *, timeout: Duration | None = None) -> bool:
-        """Forget a cursor; False where there is none. Its consumer gets ResourceDeleted.
+        """Delete a cursor and discard the messages that were retained only for it.
 
-        What only this cursor held beyond the topic's count goes at once.
+        Its consumer gets `ResourceDeleted`.
+
+        Args:
+            name: The cursor's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the cursor existed.
         """
         return await self._resource.command(TopicMachine.delete_cursor, name, timeout=timeout)
 
     async def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
-        """Return the sessions that subscribe: id, and name of the client."""
+        """Return `(session ID, client name)` for each subscribed session.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(TopicMachine.subscribers, **options)
         return tuple((session, client) for session, client in found)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
-        """Return what is retained, who subscribes, and how far the cursors are."""
+        """Return the topic's retention, subscriber count and cursor positions.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(TopicMachine.describe, **options)
         count, size_bytes, age_ms = found["retention"]
         return TopicDescription(
@@ -248,7 +287,12 @@ class Topic(Proxy, Generic[V]):
 
 @instead(READER)
 class Messages(Generic[V]):
-    """A live reader of a topic. One task reads at a time; cancelling a read loses nothing."""
+    """A subscription to a topic, returned by `Topic.subscribe()`.
+
+    Only one task can read at a time. Cancelling a read loses no message. A value that cannot be
+    decoded arrives as an `Undecodable`. Iteration raises `ResourceDeleted` if the topic is deleted,
+    and `ClosedError` if the client is closed.
+    """
 
     def __init__(
         self,
@@ -261,7 +305,7 @@ class Messages(Generic[V]):
 
     @property
     def revision(self) -> int:
-        """Everything up to this revision has been read: for `since=` another time."""
+        """The revision read so far. Pass it as `since=` to resume later."""
         return self._reader.position
 
     async def __aenter__(self) -> Self:
@@ -272,7 +316,7 @@ class Messages(Generic[V]):
         self._reader.close()
 
     def close(self) -> None:
-        """End it; a task that waits in it finds it exhausted. Does not wait. Idempotent."""
+        """Close the subscription without waiting, and end any iteration. Idempotent."""
         self._reader.close()
 
     @property
@@ -298,20 +342,21 @@ class Messages(Generic[V]):
 
 @attrs.frozen
 class Delivery(Message[V], Generic[V]):
-    """A message that a cursor has delivered."""
+    """A message delivered through a durable cursor."""
 
     _consumer: Consumer[V] = attrs.field(repr=False, eq=False)
     _token: int = attrs.field(repr=False, eq=False)
 
     @property
     def fence(self) -> tuple[int, int]:
-        """For `fence=message`: the write is refused if the cursor was lost since this came."""
+        """The fence for `fence=message`, which rejects a write once the cursor has been lost."""
         return self._consumer.fence[0], self._token
 
     async def ack(self) -> None:
-        """Acknowledge it, and all before it: they will not come again.
+        """Acknowledge this message and all earlier ones.
 
-        Raises NotHeld (not applied) where another consumer has the cursor by now.
+        Raises:
+            NotHeld: The consumer has lost the cursor since this message was delivered.
         """
         await self._consumer.acknowledge(self.revision, self._token)
 
@@ -332,11 +377,11 @@ _WORDS = Words(
 
 @instead(READER)
 class Consumer(Generic[V]):
-    """The reader of a durable cursor. One task reads at a time.
+    """The reader of a durable cursor, returned by `Topic.cursor()`.
 
-    When the session is lost the cursor is claimed anew, behind those who stand by, and reading goes
-    on from what was acknowledged. The code that reads is not cancelled: what it does may happen
-    twice, and an acknowledgement that came too late is refused.
+    Only one task can read at a time. After session expiry, the consumer queues behind any standby
+    consumers and resumes from the last acknowledgement. Your code is not interrupted, so a message
+    can be processed twice. A late acknowledgement is rejected.
     """
 
     def __init__(
@@ -364,12 +409,12 @@ class Consumer(Generic[V]):
 
     @property
     def token(self) -> int:
-        """The fencing token of being the cursor's consumer."""
+        """The fencing token of this consumer's grant on the cursor."""
         return self._held().token
 
     @property
     def fence(self) -> tuple[int, int]:
-        """(resource id, token): `fence=messages` hands it to a write of the toolkit."""
+        """The `(resource ID, token)` pair used when you pass `fence=messages` to a write."""
         return self._held().fence
 
     async def __aenter__(self) -> Self:
@@ -419,7 +464,15 @@ class Consumer(Generic[V]):
         raise StopAsyncIteration
 
     async def acknowledge(self, revision: int, token: int | None = None) -> None:
-        """Acknowledge all messages up to a revision. Raises NotHeld as `Delivery.ack` does."""
+        """Acknowledge all messages up to a revision.
+
+        Args:
+            revision: The last revision to acknowledge.
+            token: Acknowledge only if this is still the consumer's fencing token.
+
+        Raises:
+            NotHeld: The consumer has lost the cursor.
+        """
         holding = self._held()
         if token is not None and token != holding.token:
             raise NotHeld(f"{holding.title} was lost before revision {revision} was acknowledged")

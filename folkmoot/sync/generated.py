@@ -293,7 +293,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
 
         Where that is DELETE, the key is removed, and None returned.
 
-        Threads of one process take turns at a key. Where another client changes it between, the
+        Threads of one client take turns at a key. Where another client changes it between, the
         function is called again, with the new value, a little later. The time to live stays as it
         is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
         function raises, and UsageError where it returns None, as one that works in place does.
@@ -435,23 +435,32 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
     }
 )
 class Lock(Entered[_lock.Lock]):
-    """A fair lock that one thread at a time holds, in all processes that use its name.
+    """A fair distributed lock with fencing tokens.
 
-    Making one does no I/O, and one object serves any number of threads. The grant is what is owned:
-    several thread of one client wait for each other as those of different clients do.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.lock(name)` and hold it with `with lock as held`. Waiters are
+    served in FIFO order. The lock is not reentrant. Threads can share one object, and they exclude
+    each other just as separate clients do.
     """
 
     def hold(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold the lock around a body: `with lock.hold(timeout=5) as held`.
+        """Hold the lock for the duration of a `with` block.
 
-        Entering raises as `acquire` does. When the lock is lost the body is told (see `held.lost`),
-        before another session can have it, and LockLost is raised in any case. A body that ends by
-        itself, or by an error of its own, releases.
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the lock. If
+        the lock is lost, the grant's `lost` event is set.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            A context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
         """
         return Guarded(
             self._cluster,
@@ -463,59 +472,99 @@ class Lock(Entered[_lock.Lock]):
     def acquire(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait for the lock, at most for `timeout`; return the grant. Watches hear Granted.
+        """Wait for the lock and acquire it.
 
-        Prefer `hold`: nothing is guarded until the grant is entered with `with`, and a grant
-        that is forgotten is held until the session ends. A `timeout` of 0 does not wait for others.
+        Prefer `hold()`. This grant guards no code until you enter it with `with`, and you must
+        release it yourself. Interrupting the call withdraws the request and releases a lock that
+        was granted in the meantime.
 
-        `ttl`: held for longer, the body is told (see `held.lost`), and the lock passes on when that
-        has ended, or at once if the grant was not entered; `extend` gives more time. Without it a
-        lock is held for as long as its session lives. `label`: what operators see in `describe`.
+        When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
+        immediately if the grant was never entered.
 
-        Interrupted by Ctrl-C, the wait is withdrawn, and the lock given back if it was granted
-        meanwhile. Raises LockTimeout (not held, withdrawn), UsageError where this thread has the
-        lock already or waits for it, SessionExpired (not held), and LimitExceeded where too many
-        wait.
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant, which carries the fencing token.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling thread already holds or is waiting for this lock.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+            LimitExceeded: The lock has too many waiters.
         """
         return obtain(
             self._cluster, Grant, lambda: self._async.acquire(timeout=timeout, ttl=ttl, label=label)
         )
 
     def acquire_nowait(self) -> Grant:
-        """Take the lock if it is free; return the grant.
+        """Acquire the lock only if it is free.
 
-        Raises WouldBlock where the cluster says that it is not, to its holder as well; and
-        Unavailable (not held) where no server could be asked, after `connect_timeout_s`.
+        Returns:
+            The grant.
+
+        Raises:
+            WouldBlock: The lock is not free, even if the caller is its holder.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         return obtain(self._cluster, Grant, lambda: self._async.acquire_nowait())
 
     def break_lock(
         self, *, token: int | None = None, timeout: Duration | None = None
     ) -> int | None:
-        """Take the lock from its holder: for operators. Return the token broken, None if none.
+        """Forcibly release the lock and end any lock delay.
 
-        The next in the queue is granted in the same entry, and the holder is told: its body is told
-        (see `held.lost`) when the event arrives, so for a moment two bodies may run. Only the token
-        tells them apart. With `token`, NotHeld (not applied) is raised where that is not the
-        holder's. A delay after a lost holder ends as well. Watches hear Lost.
+        The next waiter is granted the lock immediately. The old holder keeps running until it is
+        notified, so the two can overlap; only fencing protects against that. Watchers receive
+        `Lost`.
+
+        Args:
+            token: Break the lock only if the holder has this fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The old holder's token, or `None` if there was no holder.
+
+        Raises:
+            NotHeld: `token` is not the current holder's token.
         """
         return self._run(lambda: self._async.break_lock(token=token, timeout=timeout))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LockChange]:
-        """Return a watch of who holds the lock, to be entered with `with`.
+        """Watch the lock's holder. Iteration raises `ResourceDeleted` if the lock is deleted.
 
-        It yields Granted, Released and Lost and, where some were missed, Resync with a description
-        as its snapshot. With `initial`, a Resync comes first. Once the lock is deleted it raises
-        ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Granted`, `Released` and `Lost` events. A
+            `Resync` replaces missed events; its snapshot is a `LockDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     def peek(self, **options: Unpack[ReadOptions]) -> str | None:
-        """Return the name of the client that is next in line, or None where nobody waits."""
+        """Look up the first waiter.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            Its client name, or `None` if there are no waiters.
+        """
         return self._run(lambda: self._async.peek(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> LockDescription:
-        """Return who holds the lock, who waits for it in which order, and since when."""
+        """Return the current holder and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def release(self, grant: Grant | None = None) -> None:
@@ -546,22 +595,32 @@ class Lock(Entered[_lock.Lock]):
     }
 )
 class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
-    """A fair lock that many readers or one writer hold, in all processes that use its name.
+    """A fair distributed lock for many readers or one writer.
 
-    Making one does no I/O, and one object serves any number of threads. A task that reads must not
-    ask to write, nor the other way round: it would wait for itself, and gets UsageError.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
+    cannot starve a writer. The lock is not reentrant and cannot be upgraded: a thread that requests
+    it while holding it gets `UsageError`.
     """
 
     def read(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold it beside other readers: `with lock.read(timeout=5) as held`.
+        """Hold a shared lock for the duration of a `with` block.
 
-        Entering raises as `acquire_read` does. When it is lost the body is told (see `held.lost`),
-        before another session can write, and LockLost is raised in any case.
+        Entering behaves like `acquire_read()` and raises the same errors. If the lock is lost, the
+        grant's `lost` event is set.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            A context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
         """
         return Guarded(
             self._cluster,
@@ -573,7 +632,23 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
     def write(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Guarded[Grant]:
-        """Hold it alone: `with lock.write(timeout=5) as held`. Else as `read`."""
+        """Hold the exclusive lock for the duration of a `with` block.
+
+        Entering behaves like `acquire_write()` and raises the same errors. If the lock is lost, the
+        grant's `lost` event is set.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            A context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+        """
         return Guarded(
             self._cluster,
             Grant,
@@ -584,14 +659,26 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
     def acquire_read(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait until it can be read, at most for `timeout`; return the grant. Prefer `read`.
+        """Acquire a shared lock. Prefer `read()`, which releases it for you.
 
-        A `timeout` of 0 does not wait for others. `ttl`: held for longer, the body is told (see
-        `held.lost`); `extend` gives more time. `label`: what operators see in `describe`.
+        Interrupting the call withdraws the request and releases a lock that was granted in the
+        meantime.
 
-        Interrupted by Ctrl-C, the wait is withdrawn, and the lock given back if it was granted
-        meanwhile. Raises LockTimeout (not held, withdrawn), UsageError where this thread holds it
-        already or waits for it, SessionExpired (not held), and LimitExceeded where too many wait.
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling thread already holds or is waiting for this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         return obtain(
             self._cluster,
@@ -602,7 +689,24 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
     def acquire_write(
         self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
     ) -> Grant:
-        """Wait until nobody else holds it, as `acquire_read` does. Prefer `write`."""
+        """Acquire the exclusive lock. Prefer `write()`, which releases it for you.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The calling thread already holds or is waiting for this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
         return obtain(
             self._cluster,
             Grant,
@@ -610,9 +714,14 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
         )
 
     def downgrade(self, grant: Grant | None = None, *, timeout: Duration | None = None) -> None:
-        """Let a writer go on as a reader, under the same token; nobody writes in between.
+        """Atomically convert a write lock to a read lock with the same token.
 
-        None: what this thread has acquired. Raises NotHeld (not applied) where it is not held.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
         """
         self._run(lambda: self._async.downgrade(counterpart_of(grant), timeout=timeout))
 
@@ -665,13 +774,11 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
     }
 )
 class Semaphore(Entered[_semaphore.Semaphore]):
-    """A fair semaphore: as many hold it as it has permits, in all processes that use its name.
+    """A fair distributed semaphore with a fencing token for each grant.
 
-    Making one does no I/O, and one object serves any number of threads. A task may hold several
-    grants; it may also wait for itself, if others are free only once it has released.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (nothing is held) or OutcomeUnknown.
+    Create one with `cluster.semaphore(name, permits)`. Requests are served in FIFO order, so a
+    large waiting request blocks later, smaller ones. A thread can hold several grants. If it waits
+    for permits that it holds under `with`, it gets `Deadlock`.
     """
 
     def hold(
@@ -682,10 +789,23 @@ class Semaphore(Entered[_semaphore.Semaphore]):
         ttl: Duration | None = None,
         label: str = "",
     ) -> Guarded[Grant]:
-        """Hold permits around a body: `with semaphore.hold(2, timeout=5) as held`.
+        """Hold permits for the duration of a `with` block.
 
-        Entering raises as `acquire` does. When they are lost the body is told (see `held.lost`),
-        before another session can have them, and SemaphoreLost is raised in any case.
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the permits.
+        If they are lost, the grant's `lost` event is set.
+
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            A context manager that yields the grant.
+
+        Raises:
+            SemaphoreLost: The permits were lost before the block ended.
         """
         return Guarded(
             self._cluster,
@@ -702,15 +822,27 @@ class Semaphore(Entered[_semaphore.Semaphore]):
         ttl: Duration | None = None,
         label: str = "",
     ) -> Grant:
-        """Wait for permits, all at once, at most for `timeout`; return the grant. Prefer `hold`.
+        """Wait for permits and acquire them all at once.
 
-        `ttl`: held for longer, the body is told (see `held.lost`); `extend` gives more time.
-        `label`: what operators see in `describe`.
+        Prefer `hold()`, which releases them for you. Interrupting the call withdraws the request
+        and releases permits that were granted in the meantime.
 
-        Interrupted by Ctrl-C, the wait is withdrawn, and the permits given back if they were
-        granted meanwhile. Raises SemaphoreTimeout (not held, withdrawn), SemaphoreLost where
-        `resize` leaves fewer than are wanted, SessionExpired (not held), and LimitExceeded where
-        there are never so many, or too many wait.
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            SemaphoreTimeout: The timeout expired. The request is withdrawn.
+            SemaphoreLost: `resize()` reduced the size below `permits` during the wait.
+            LimitExceeded: `permits` exceeds the size, or there are too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         return obtain(
             self._cluster,
@@ -719,32 +851,56 @@ class Semaphore(Entered[_semaphore.Semaphore]):
         )
 
     def acquire_nowait(self, permits: int = 1) -> Grant:
-        """Take permits if they are free; return the grant.
+        """Acquire permits only if they are available now.
 
-        Raises WouldBlock where the cluster says that they are not, and Unavailable (not held) where
-        no server could be asked, after `connect_timeout_s`.
+        Args:
+            permits: Number of permits, at least 1.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            WouldBlock: The permits are not available.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         return obtain(self._cluster, Grant, lambda: self._async.acquire_nowait(permits))
 
     def drain(self) -> Grant:
-        """Take all permits that are free; return the grant, which has their number as its `part`.
+        """Acquire all available permits.
 
-        Raises WouldBlock where none are.
+        Returns:
+            A grant whose `part` is the number of permits acquired.
+
+        Raises:
+            WouldBlock: No permit is available.
         """
         return obtain(self._cluster, Grant, lambda: self._async.drain())
 
     def keep(self, grant: Grant | None, permits: int, *, timeout: Duration | None = None) -> None:
-        """Give back all but so many permits of a grant; None: what this thread has acquired.
+        """Release some of a grant's permits and keep the rest.
 
-        Raises NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            permits: Number of permits to keep, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
         """
         self._run(lambda: self._async.keep(counterpart_of(grant), permits, timeout=timeout))
 
     def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
-        """Change how many permits there are, for everybody; return how many there were.
+        """Change the total number of permits for all clients.
 
-        Nobody loses what he holds, so for a while more may be held than there are. Who waits for
-        more than that gets SemaphoreLost. With 0, nobody gets any more.
+        Holders keep their permits, so the number held can temporarily exceed the new size. A waiter
+        that requested more permits than the new size raises `SemaphoreLost`.
+
+        Args:
+            permits: The new size. With 0, no further permits are granted.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The previous size.
         """
         return self._run(lambda: self._async.resize(permits, timeout=timeout))
 
@@ -798,28 +954,31 @@ class Semaphore(Entered[_semaphore.Semaphore]):
     }
 )
 class Election(Proxy[_election.Election[V]], Generic[V]):
-    """An election that candidates in any process take part in.
+    """Leader election among candidates in any number of processes.
 
-    Making one does no I/O, and one object serves any number of threads. A candidate's value is what
-    others see of it: an address, say. None, and no bytes at all, mean that it says nothing.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
+    Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
+    order. Each can publish a value, such as its address. A value that encodes to zero bytes is read
+    back as `None`.
     """
 
     def lead(
         self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
     ) -> Guarded[Term[V]]:
-        """Lead around a body: `with election.lead(value="me") as term`.
+        """Lead for the duration of a `with` block.
 
-        Entering waits until elected, at most for `timeout` (0: not for others). The body is told
-        (see `held.lost`) when the leadership is lost, and LeadershipLost is raised in any case. A
-        body that ends by itself, or by an error of its own, resigns.
+        Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
+        is lost, the grant's `lost` event is set.
 
-        Interrupted by Ctrl-C, the candidacy is withdrawn, and a reign that began meanwhile is over.
-        Entering raises ElectionTimeout (withdrawn), Unavailable (withdrawn) where with a timeout of
-        0 the cluster could not be asked, LeadershipLost where the candidacy was evicted, UsageError
-        where this thread leads or waits already, and SessionExpired (withdrawn).
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            A context manager that yields the term.
+
+        Raises:
+            LeadershipLost: Leadership was lost before the block ended.
         """
         return Guarded(
             self._cluster,
@@ -831,10 +990,25 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
     def acquire(
         self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
     ) -> Term[V]:
-        """Wait until elected; return the term. Prefer `lead`: this guards no code, and it is up to
-        you to call `term.resign()`, or to enter the term.
+        """Become a candidate and wait to be elected.
 
-        Raises as entering `lead` does.
+        Prefer `lead()`. With this method you must enter the term or call `term.resign()` yourself.
+        Interrupting the call withdraws the candidate and ends a term that began in the meantime.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            The leadership term.
+
+        Raises:
+            ElectionTimeout: The timeout expired. The candidate is withdrawn.
+            LeadershipLost: The candidate was evicted or resigned while waiting.
+            UsageError: The calling thread is already the leader or a candidate.
+            Unavailable: `timeout` is 0 and no server responded.
+            SessionExpired: The session expired while waiting. Nothing is held.
         """
         return obtain(
             self._cluster,
@@ -845,26 +1019,45 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
     def run(
         self, function: Callable[[Term[V]], R], *, value: V | None = None, priority: int = 0
     ) -> R:
-        """Campaign for ever, and call `function(term)` whenever elected; return what it returns.
+        """Call a function each time this candidate is elected, until the function returns.
 
-        Deposed, the call is told (see `term.lost`), and the campaign goes on at the end of the
-        queue: also after `resign`, an eviction, the loss of a session, an outage and a full disk.
-        What the function raises ends it, unless that is the loss of the leadership or of what was
-        going on at that moment.
+        If leadership is lost, the grant's `lost` event is set. The candidate then rejoins the
+        queue. It does so after `resign()`, eviction, session expiry, an outage or a full disk.
+        Exceptions from the function propagate unless the loss of leadership caused them.
+
+        Args:
+            function: Called with the `Term`.
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+
+        Returns:
+            The function's return value.
         """
         lead = call_under(self._cluster, function, Term)
         return self._run(lambda: self._async.run(lead, value=value, priority=priority))
 
     def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
-        """Return who leads, or None."""
+        """Return the current leader, or `None` if there is none.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.leader(**options))
 
     def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
-        """Return who waits to lead, in order."""
+        """Return the waiting candidates in order. Long queues are truncated.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.candidates(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
-        """Return who leads, who waits in which order, and since when."""
+        """Return the current leader and the waiting candidates.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def resign(
@@ -873,64 +1066,110 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
         *,
         timeout: Duration | None = None,
     ) -> int:
-        """End a candidacy of this client, leading or waiting, or all; return how many.
+        """Withdraw this client's candidates, whether leading or waiting.
 
-        Its thread gets LeadershipLost with the cause "resigned". A leader's body is told (see
-        `held.lost`), and the leadership passes when that has ended, which may be after this has
-        returned.
+        Each affected thread gets `LeadershipLost` with the cause `"resigned"`. The next leader is
+        elected once the old leader's block has exited, which can be after this call returns.
+
+        Args:
+            candidate: The candidate or its number. `None` selects all of this client's candidates.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The number of candidates withdrawn.
         """
         return self._run(lambda: self._async.resign(candidate, timeout=timeout))
 
     def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
-        """Change the value of the leader, who is of this client; return the revision.
+        """Publish a new value for this client's leader. Watchers receive `Proclaimed`.
 
-        Watches hear Proclaimed. Raises NotHeld (not applied) where no thread of this client leads.
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: This client is not the leader.
         """
         return self._run(lambda: self._async.proclaim(value, timeout=timeout))
 
     def promote(self, candidate: Candidate[V] | int, *, timeout: Duration | None = None) -> bool:
-        """Put a candidate at the head of the queue; False where it does not wait (any more)."""
+        """Move a candidate to the front of the queue.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
+        """
         return self._run(lambda: self._async.promote(candidate, timeout=timeout))
 
     def transfer_to(
         self, candidate: Candidate[V] | int, *, timeout: Duration | None = None
     ) -> bool:
-        """Put a candidate at the head and ask the leader to go; False where it does not wait.
+        """Move a candidate to the front of the queue and ask the leader to step down.
 
-        The leader's body is told (see `held.lost`), and when it has ended the candidate leads: so
-        not yet when this returns, and never at the same time. A leader that does not end can be
-        evicted.
+        The candidate is elected once the leader's block has exited, so the two never overlap. This
+        call does not wait for that. Use `evict()` on a leader that does not stop.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
         """
         return self._run(lambda: self._async.transfer_to(candidate, timeout=timeout))
 
     def evict(
         self, candidate: Candidate[V] | Leader[V] | int, *, timeout: Duration | None = None
     ) -> bool:
-        """End a candidacy, leading or waiting, at once; False where there is none.
+        """Remove a leader or waiting candidate immediately.
 
-        A leader's body is told (see `held.lost`) when the event arrives, so for a moment two may
-        run; only the token tells them apart. Watches hear Vacant.
+        An evicted leader keeps running until it is notified, so it can overlap with its successor;
+        only fencing protects against that. Watchers receive `Vacant`.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the candidate existed.
         """
         return self._run(lambda: self._async.evict(candidate, timeout=timeout))
 
     def watch(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[ElectionChange[V]]:
-        """Return a watch of the reigns, in order, to be entered with `with`.
+        """Watch the leader. Iteration raises `ResourceDeleted` if the election is deleted.
 
-        It yields Elected, Proclaimed and Vacant and, where some were missed, Resync with the
-        present Leader (or None) as its snapshot. With `initial`, a Resync comes first. Once the
-        election is deleted it raises ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Elected`, `Proclaimed` and `Vacant` events. A
+            `Resync` replaces missed events; its snapshot is the current `Leader` or `None`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     def watch_candidates(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[CandidateChange[V]]:
-        """Return a watch of who waits to lead, to be entered with `with`.
+        """Watch the queue of candidates.
 
-        It yields CandidateJoined and CandidateLeft and, where some were missed, Resync with the
-        first candidates, in order, as its snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
+            `Resync` replaces missed events; its snapshot is the result of `candidates()`.
         """
         return Watch(
             self._cluster, lambda: self._async.watch_candidates(initial=initial, buffer=buffer)
@@ -1027,51 +1266,82 @@ class Counter(Proxy[_counter.Counter]):
 
 @instead({"with": "latch.wait()", "async with": "latch.wait()"})
 class Latch(Proxy[_latch.Latch]):
-    """A number that is counted down, and waited for to be 0.
+    """A countdown latch that releases its waiters when the count reaches 0.
 
-    Making one does no I/O, and one object serves any number of threads. Who counts need not know
-    the `count`: it is said by the first operation of a latch that was given one, also if that comes
-    last. With a count of 1 it is a gate: `count_down()` opens it, and `reset(1)` closes it again.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied); and
-    ConditionFailed (not applied) where the latch was given another count before.
+    Create one with `cluster.latch(name, count)`. Only one client needs to supply the count, and
+    others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
+    opens it and `reset(1)` closes it.
     """
 
     def count_down(
         self, n: int = 1, *, key: str = "", **options: Unpack[WriteOptions]
     ) -> int | None:
-        """Count down by `n`, not below 0; return the rest. At 0, all who wait go on.
+        """Decrease the count, stopping at 0.
 
-        `key`: what is counted, which is 1, and once however often it is said: so that work that is
-        done again counts once.
+        Args:
+            n: The amount to subtract. Must be 1 if `key` is given.
+            key: An idempotency key. Repeated calls with the same key count once.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The remaining count, or `None` if no client has set the initial count.
+
+        Raises:
+            ConditionFailed: The latch was already given a different initial count.
         """
         return self._run(lambda: self._async.count_down(n, key=key, **options))
 
     def reset(self, count: int, **options: Unpack[WriteOptions]) -> None:
-        """Count anew, down from this, for everybody."""
+        """Restart the countdown for all clients.
+
+        Args:
+            count: The new initial count.
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.reset(count, **options))
 
     def wait(self, *, timeout: Duration | None = None) -> None:
-        """Wait until the count is 0, at most for `timeout`; then OperationTimeout is raised.
+        """Wait until the count is 0.
 
-        It goes on through the loss of a session: then a 0 that came and went between may be missed.
+        The wait continues after session expiry, but can miss a latch that opened and was reset
+        between the two sessions.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            ConditionFailed: The latch was already given a different initial count.
         """
         self._run(lambda: self._async.wait(timeout=timeout))
 
     def count(self, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the rest; None if this latch has no `count`, and nobody has said one yet."""
+        """Return the remaining count, or `None` if the initial count is not known yet.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.count(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> LatchDescription:
-        """Return the count, and who waits."""
+        """Return the count and the waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LatchChange]:
-        """Return a watch of the count, to be entered with `with`.
+        """Watch the count.
 
-        It yields CountedDown and, where changes were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `CountedDown` events. A `Resync` replaces
+            missed events; its snapshot is a `LatchDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
@@ -1085,81 +1355,127 @@ class Latch(Proxy[_latch.Latch]):
     }
 )
 class Barrier(Proxy[_barrier.Barrier]):
-    """So many parties wait for each other, in all processes that use its name.
+    """A reusable barrier at which a fixed number of parties wait for each other.
 
-    Making one does no I/O, and one object serves any number of threads, each a party of its own.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not counted any more) or OutcomeUnknown.
+    Create one with `cluster.barrier(name, parties)`. Each waiting thread is one party.
     """
 
     def wait(self, *, timeout: Duration | None = None) -> int:
-        """Wait until all parties do; return the place in which this one came, from 0 on.
+        """Wait until all parties have arrived.
 
-        So one of them, and only one, may do what is to be done once per round. Interrupted by
-        Ctrl-C, or out of time (OperationTimeout), it is not counted any more. Raises BarrierBroken
-        where it is broken, or becomes so.
+        A party that is interrupted by Ctrl-C, times out or loses its session no longer counts. The
+        others keep waiting.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            This party's arrival position, from 0 to `parties - 1`, unique within the round.
+
+        Raises:
+            BarrierBroken: The barrier is broken, or was aborted or reset during the wait.
+            OperationTimeout: The timeout expired.
         """
         return self._run(lambda: self._async.wait(timeout=timeout))
 
     def abort(self, **options: Unpack[WriteOptions]) -> None:
-        """Break it: who waits, and who comes later, gets BarrierBroken, until `reset`."""
+        """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.abort(**options))
 
     def reset(self, **options: Unpack[WriteOptions]) -> None:
-        """Begin anew. Who waits gets BarrierBroken."""
+        """Restore the barrier to its initial state. Current waiters get `BarrierBroken`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.reset(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> BarrierDescription:
-        """Return how many wait for how many, and who."""
+        """Return the barrier's state and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[BarrierChange]:
-        """Return a watch of how many wait, to be entered with `with`.
+        """Watch the number of waiters.
 
-        It yields Gathered and, where changes were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Gathered` events. A `Resync` replaces missed
+            events; its snapshot is a `BarrierDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
 
 @instead({"await": "barrier.enter()", "async with": "with barrier:"})
 class DoubleBarrier(Proxy[_double_barrier.DoubleBarrier]):
-    """So many parties begin together, and end together: `with barrier:`.
+    """A barrier that makes a fixed number of parties start and finish together.
 
-    Making one does no I/O, and one object serves any number of threads, each a party of its own.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not inside any more) or OutcomeUnknown.
+    Create one with `cluster.double_barrier(name, parties)` and use `with barrier`. Each thread
+    is one party. A party whose block raises, or whose session ends, leaves without waiting for the
+    others.
     """
 
     def enter(self, *, timeout: Duration | None = None) -> None:
-        """Wait until all parties want to enter; then all do.
+        """Wait until all parties have arrived, then enter.
 
-        Interrupted by Ctrl-C, or out of time (OperationTimeout), it is not counted any more. Who
-        comes while others are inside waits for the next round.
+        A party that is interrupted or times out no longer counts. One that arrives while others are
+        inside waits for the next round.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
         """
         self._run(lambda: self._async.enter(timeout=timeout))
 
     def leave(self, *, timeout: Duration | None = None) -> None:
-        """Leave, and wait until all have: a cancellation or a timeout ends this wait alone, and
-        another `leave` goes on waiting.
+        """Leave the barrier and wait until all parties have left.
 
-        Raises NotHeld where no party of this client is inside.
+        The party leaves even if the call is interrupted or times out. Call `leave()` again to
+        resume waiting.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            NotHeld: No party of this client is inside.
+            OperationTimeout: The timeout expired.
         """
         self._run(lambda: self._async.leave(timeout=timeout))
 
     def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
-        """Return how many wait for how many, and how many are inside."""
+        """Return the waiters and the number of parties inside.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
         self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[DoubleBarrierChange]:
-        """Return a watch of how many wait and are inside, to be entered with `with`.
+        """Watch the number of parties waiting and inside.
 
-        It yields Moved and, where changes were missed, Resync with a description as its snapshot.
-        With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Moved` events. A `Resync` replaces missed
+            events; its snapshot is a `DoubleBarrierDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
@@ -1201,55 +1517,93 @@ class CounterMap(Map[int]):
     }
 )
 class Group(Proxy[_group.Group[V]], Generic[V]):
-    """Members with names and values, in all processes that use the group's name.
+    """Group membership with per-member values, messaging and work assignment.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.group(name)`. A member is removed when its session ends, and rejoins
+    automatically if its client opens a new session.
     """
 
     def join(self, value: V, *, name: str = "", timeout: Duration | None = 0) -> Membership[V]:
-        """Be a member around a body: `with group.join({"cores": 8}) as me`.
+        """Join the group for the duration of a `with` block.
 
-        Without a name it gets one: `me.name`. Where there is a member of that name, entering waits
-        for at most `timeout` until it has left, or its session has ended, as that of a process that
-        has died does within seconds; then it raises ConditionFailed (not applied).
+        Args:
+            value: The value that other clients see for this member.
+            name: The member's name. One is generated by default.
+            timeout: Seconds to wait for an existing member with this name to leave or expire.
+                `None` means no limit.
+
+        Returns:
+            A context manager that yields the membership.
+
+        Raises:
+            ConditionFailed: On entry, the name is still in use after `timeout`.
         """
         return Membership(
             self._cluster, lambda: self._async.join(value, name=name, timeout=timeout)
         )
 
     def members(self, **options: Unpack[ReadOptions]) -> dict[str, V]:
-        """Return who is there: names with what they say of themselves, at one revision."""
+        """Return the members' values by name, as of a single revision.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.members(**options))
 
     def assign(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, list[str]]:
-        """Share out keys (partitions, shards) among the members; return those of each member.
+        """Distribute keys evenly among the current members.
 
-        All who ask while the same members are there get the same, and no member gets two more than
-        another. When one comes or goes, its share moves, and some more for that balance.
+        The result depends only on the keys and member names. Shares differ in size by at most one.
+        When a member joins or leaves, its share moves, along with some other keys to keep the
+        balance.
+
+        Args:
+            keys: The keys to distribute, such as partition or shard names.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The keys of each member, by member name.
         """
         return self._run(lambda: self._async.assign(keys, **options))
 
     def send(
         self, value: Any, to: str = "", *, sender: str = "", **options: Unpack[WriteOptions]
     ) -> int:
-        """Send a message to a member, or to all; return how many there were.
+        """Send a message to one member or to all.
 
-        It reaches who listens to `messages` at that moment, and is kept for nobody.
+        Messages are not stored. Only members that are reading `messages()` receive them.
+
+        Args:
+            value: The message.
+            to: The recipient's name. An empty string sends to all members.
+            sender: The name that recipients see as the sender.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of members addressed.
         """
         return self._run(lambda: self._async.send(value, to, sender=sender, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the map that stores the members.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
-        """Return a watch of who comes and goes, to be entered with `with`.
+        """Watch members join, change and leave.
 
-        It yields Changed, whose `old` is None for a new member, and Deleted: their `key` is the
-        member's name. Where some were missed, it yields Resync with all there are. With `initial`,
-        a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events, keyed by member
+            name. `Changed.old` is `None` for a new member. A `Resync` replaces missed events; its
+            snapshot is the full membership.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
@@ -1473,11 +1827,10 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
     }
 )
 class Queue(Proxy[_queue.Queue[V]], Generic[V]):
-    """A queue that any number of producers and workers share, in all processes.
+    """A distributed work queue with at-least-once delivery.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
+    again if that worker fails or its session ends.
     """
 
     def put(
@@ -1489,69 +1842,132 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         key: str = "",
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Put an item; return its id. Those of higher `priority` come first.
+        """Add an item to the queue.
 
-        `delay`: it is not delivered before. `key`: not before older ones with the same are done.
-        Raises LimitExceeded (not applied) where the queue is full.
+        Args:
+            value: The item's value.
+            priority: Items with a higher priority are delivered first.
+            delay: Seconds before the item can be delivered.
+            key: Items with the same non-empty key are processed one at a time, in order.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The item's ID.
+
+        Raises:
+            LimitExceeded: The queue is full.
         """
         return self._run(
             lambda: self._async.put(value, priority=priority, delay=delay, key=key, **options)
         )
 
     def take(self, *, timeout: Duration | None = None) -> Guarded[Task[V]]:
-        """Work on the next item around a body: `with queue.take() as task`.
+        """Process the next item in a `with` block.
 
-        Entering waits for one, at most for `timeout`; then TaskTimeout is raised. A body that ends
-        by itself acknowledges the item; one that raises lets it fail, and it comes again later.
-        When the session is lost the body is told (see `held.lost`), before another worker can have
-        the item, and TaskLost raised.
+        The item is acknowledged if the block succeeds. If the block raises, the item fails as with
+        `Task.fail()`. If the session is lost, the grant's `lost` event is set.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            A context manager that yields the `Task`.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            TaskLost: The item was lost before the block ended.
         """
         return Guarded(
             self._cluster, Task, lambda: self._async.take(timeout=timeout), f"{self!r}.take()"
         )
 
     def run(self, function: Callable[[Task[V]], object], *, ends_on_error: bool = False) -> None:
-        """Work for ever: call `function(task)` for one item after the other.
+        """Process items one at a time, forever.
 
-        What it raises lets the item fail, as under `take`, and is logged, or, with `ends_on_error`,
-        ends the work. A lost session, an outage and a full disk only interrupt it.
+        Each item is handled as in `take()`. The loop resumes after session expiry, an outage or a
+        full disk.
+
+        Args:
+            function: Called with each `Task`. An exception fails the item.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         job = call_under(self._cluster, function, Task)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
 
     def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
-        """Take the next item without a body: `release()`, when done, or `fail()` is up to you.
+        """Take the next item without guarding a block.
 
-        Prefer `take`: one that is forgotten is worked on until the session ends.
+        Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
+        `put_back()`, or the session ends.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The `Task` for the item.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
         """
         return obtain(self._cluster, Task, lambda: self._async.obtain(timeout=timeout))
 
     def get(self, *, timeout: Duration | None = None) -> V:
-        """Take the next item, acknowledge it, and return its value.
+        """Take the next item and acknowledge it immediately.
 
-        Cancelling a task takes nothing. But if the process dies, or Ctrl-C strikes, before the
-        value is used, the item is gone: `take` is safer. The acknowledgement is not waited for; if
-        the session ends before that arrives, the item comes again. With a `timeout` of 0,
-        WouldBlock is raised where there is none.
+        Interrupting the call consumes nothing, but the item is lost if the process crashes or is
+        interrupted before using it. `take()` avoids that. The acknowledgement is sent in the
+        background; if the session ends first, the item is delivered again.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The item's value.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            WouldBlock: `timeout` is 0 and no item is ready.
         """
         return self._run(lambda: self._async.get(timeout=timeout))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return how many items wait for a worker."""
+        """Return the number of ready and delayed items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.size(**options))
 
     def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the first of those that can be delivered now, in order; they stay there. Of large
-        ones it may be fewer, but one at least. `count` may be 1000.
+        """Look at the next deliverable items without taking them.
+
+        Args:
+            count: Maximum number of items, from 1 to 1,000.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The items in delivery order. Large values can shorten the list, but not to zero.
         """
         return self._run(lambda: self._async.next(count, **options))
 
     def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return the items that have failed for good."""
+        """Return all dead-lettered items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.dead(**options))
 
     def retry(self, item: QueueItem[V] | int, **options: Unpack[WriteOptions]) -> bool:
-        """Put a dead item at the end of the queue, as if it were new; say whether it was there."""
+        """Move a dead-lettered item to the back of the queue and reset its attempts.
+
+        Args:
+            item: The item or its ID.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the item was among the dead letters.
+        """
         return self._run(lambda: self._async.retry(item, **options))
 
     def discard(
@@ -1561,9 +1977,15 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Forget an item that nobody works on, or all dead ones; return how many.
+        """Delete an item that is not in progress, or all dead-lettered items.
 
-        With `if_dead`, an item stays if somebody has retried it since `dead()` listed it.
+        Args:
+            item: The item or its ID. `None` selects all dead-lettered items.
+            if_dead: Delete the item only if it is still dead-lettered.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of items deleted.
         """
         return self._run(lambda: self._async.discard(item, if_dead=if_dead, **options))
 
@@ -1574,11 +1996,21 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change how many items there may be, and how often each is tried, for everybody."""
+        """Change the queue's limits for all clients.
+
+        Args:
+            size: Maximum number of items. `None` keeps the current limit.
+            attempts: Maximum deliveries per item. `None` keeps the current limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         self._run(lambda: self._async.limit(size=size, attempts=attempts, timeout=timeout))
 
     def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
-        """Return how many items there are of each kind, and who works on which."""
+        """Return the queue's item counts, workers and limits.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -1624,14 +2056,15 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     {"with": "schedule.run(job)", "async with": "schedule.run(job)", "await": "schedule.run(job)"}
 )
 class Schedule(Proxy[_schedule.Schedule]):
-    """A job for one of the processes that `run` it, at times that each of them knows.
+    """A recurring job that runs at most once per occurrence across all processes.
 
-    Making one does no I/O.
+    Create one with `cluster.schedule(name, cron)`. An occurrence is not retried if its process
+    crashes.
     """
 
     @property
     def next_due(self) -> float:
-        """When it is due next, by this process's clock: in seconds of UTC since 1970."""
+        """Unix timestamp of the next occurrence, according to the local clock."""
         return self._async.next_due
 
     def run(
@@ -1642,23 +2075,37 @@ class Schedule(Proxy[_schedule.Schedule]):
         overlap: bool = False,
         ends_on_error: bool = False,
     ) -> None:
-        """Call `function(firing)` for each occurrence that this process is the first to fire.
+        """Run the job forever. Call this in every process that is able to run it.
 
-        Run it in all processes that may do the job. It goes on for ever: what the function raises
-        is logged, or, with `ends_on_error`, ends it. `catch_up`: if occurrences passed while nobody
-        ran it, the last of them fires now. While the job before still runs an occurrence is passed
-        over; with `overlap`, the last one is run behind it.
+        Args:
+            function: Called with a `Firing` for each occurrence that this process wins.
+            catch_up: On startup, run the latest missed occurrence, if the schedule has fired
+                before.
+            overlap: If occurrences fall due during a run, run the latest one afterwards instead of
+                skipping it.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
+
+        Raises:
+            UsageError: The schedule was created without a cron expression or interval.
         """
         job = call_under(self._cluster, function, Firing)
         how = {"catch_up": catch_up, "overlap": overlap, "ends_on_error": ends_on_error}
         self._run(lambda: self._async.run(job, **how))
 
     def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
-        """Return which occurrence fired last, and who works for it."""
+        """Return the last occurrence that fired and the current worker.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def forget(self, **options: Unpack[WriteOptions]) -> None:
-        """Forget which occurrence fired last: for the case that a clock was far ahead."""
+        """Clear the record of the last occurrence, to recover from a clock that was far ahead.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.forget(**options))
 
     def release(self, grant: Grant | None = None) -> None:
@@ -1688,47 +2135,85 @@ class Schedule(Proxy[_schedule.Schedule]):
     }
 )
 class Registry(Proxy[_registry.Registry]):
-    """Services and their instances, in all processes that use the registry's name.
+    """A service discovery registry.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
+    registered again if its client opens a new session.
     """
 
     def register(
         self, service: str, address: str, metadata: dict[str, Any] | None = None
     ) -> Registration:
-        """Be an instance of a service around a body: `with registry.register(...) as me`."""
+        """Register a service instance for the duration of a `with` block.
+
+        Args:
+            service: The service name.
+            address: The address at which clients reach the instance.
+            metadata: Additional data, such as a version or zone.
+
+        Returns:
+            A context manager that yields the registration.
+
+        Raises:
+            UsageError: `service` is empty or not a string.
+        """
         return Registration(self._cluster, lambda: self._async.register(service, address, metadata))
 
     def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]
     ) -> list[Instance]:
-        """Return the instances of a service, in a fixed order; also those that are `unhealthy`."""
+        """Return the instances of a service, in a stable order.
+
+        Args:
+            service: The service name.
+            unhealthy: Include unhealthy instances.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.instances(service, unhealthy=unhealthy, **options))
 
     def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
-        """Return a healthy instance, or None. This object takes those of each service in turn.
+        """Choose a healthy instance by round robin, starting at a random one for each object.
 
-        It begins at random, so that new objects and processes do not all go to the same one.
+        Args:
+            service: The service name.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            An instance, or `None` if the service has no healthy instance.
         """
         return self._run(lambda: self._async.pick(service, **options))
 
     def services(self, **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of all services that have an instance, in order."""
+        """Return the sorted names of all services that have an instance.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.services(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the map that stores the instances.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
         self, service: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[Instance]]:
-        """Return a watch of a service's instances, or of all, to be entered with `with`.
+        """Watch service instances.
 
-        It yields Changed and Deleted, whose `key` is "SERVICE/NUMBER", and, where some were missed,
-        Resync with all there are. With `initial`, a Resync comes first.
+        Args:
+            service: The service name. An empty string watches all services.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events, keyed by
+            `"SERVICE/NUMBER"`. A `Resync` replaces missed events; its snapshot is the full set of
+            instances.
         """
         return Watch(
             self._cluster, lambda: self._async.watch(service, initial=initial, buffer=buffer)
@@ -2088,30 +2573,40 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
     }
 )
 class Topic(Proxy[_topic.Topic[V]], Generic[V]):
-    """A topic with messages of type V.
+    """A publish/subscribe topic with ordered messages, retention and durable cursors.
 
-    Making one does no I/O. An operation that is interrupted by Ctrl-C, or runs out of time, may
-    have been sent and applied all the same; nothing is ever applied twice.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
+    Create one with `cluster.topic(name)`. All readers see messages in the same order.
     """
 
     @property
     def revision(self) -> int:
-        """The greatest revision that was published through this object."""
+        """The highest revision published through this object."""
         return self._async.revision
 
     def publish(self, message: V, **options: Unpack[WriteOptions]) -> int:
-        """Publish a message to all who subscribe; return its revision."""
+        """Publish a message.
+
+        Args:
+            message: The value to publish.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The message's revision.
+        """
         return self._run(lambda: self._async.publish(message, **options))
 
     def subscribe(self, *, since: int | None = None, buffer: int = BUFFER_MESSAGES) -> Messages[V]:
-        """Return a live reader, to be entered: `with topic.subscribe() as messages`.
+        """Subscribe to messages: `with topic.subscribe() as messages`.
 
-        It yields each Message that is published from then on; with `since`, those above that
-        revision first, 0 being all that are retained. Resync, with a Gap as its snapshot, says
-        which ones are gone. A reader more than `buffer` behind goes on with the retained messages.
+        Args:
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            A context manager and iterator of `Message` objects. A `Resync` whose snapshot is
+            a `Gap` reports messages that are no longer retained.
         """
         return Messages(self._cluster, lambda: self._async.subscribe(since=since, buffer=buffer))
 
@@ -2123,11 +2618,26 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         auto_ack: bool = True,
         buffer: int = BUFFER_MESSAGES,
     ) -> Consumer[V]:
-        """Return a durable reader: `with topic.cursor("billing") as messages`.
+        """Read from a durable cursor: `with topic.cursor("billing") as messages`.
 
-        Entering waits until this is the cursor's one consumer, and makes the cursor if it is new:
-        from now on, or above the revision `since` (0: all that is retained). With `auto_ack`,
-        asking for the next message acknowledges those before; else call `message.ack()`.
+        Entering creates the cursor if necessary and waits to become its only active consumer.
+        Unacknowledged messages are delivered again to the next consumer.
+
+        Args:
+            name: The cursor's name.
+            since: For a new cursor, start after this revision. 0 starts with the oldest retained
+                message, and `None` with the next one published.
+            auto_ack: Acknowledge each message when the next is requested. If false, call
+                `message.ack()`.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            A context manager and iterator of `Delivery` objects. A `Resync` whose snapshot
+            is a `Gap` reports messages that are no longer retained.
+
+        Raises:
+            UsageError: `name` is empty or not a string.
         """
         return Consumer(
             self._cluster,
@@ -2135,18 +2645,33 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         )
 
     def delete_cursor(self, name: str, *, timeout: Duration | None = None) -> bool:
-        """Forget a cursor; False where there is none. Its consumer gets ResourceDeleted.
+        """Delete a cursor and discard the messages that were retained only for it.
 
-        What only this cursor held beyond the topic's count goes at once.
+        Its consumer gets `ResourceDeleted`.
+
+        Args:
+            name: The cursor's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the cursor existed.
         """
         return self._run(lambda: self._async.delete_cursor(name, timeout=timeout))
 
     def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
-        """Return the sessions that subscribe: id, and name of the client."""
+        """Return `(session ID, client name)` for each subscribed session.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.subscribers(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
-        """Return what is retained, who subscribes, and how far the cursors are."""
+        """Return the topic's retention, subscriber count and cursor positions.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -2549,8 +3074,8 @@ class Cluster(ClusterBase):
     ) -> Names:
         """Take what another process has left by `hand_over`; return the names.
 
-        Ask for them as always, `with cluster.lock(name)`: this client has them at once, under
-        new tokens; so has a task that waits for one already. What no task has asked for `within` so
+        Ask for them as always, `with cluster.lock(name)`: this client has them at once, under new
+        tokens; so has a thread that waits for one already. What no task has asked for `within` so
         many seconds is free. Returns nothing where nothing is left: it was taken over before, or
         its time is over.
         """

@@ -136,6 +136,12 @@ ENTERING = """
 """
 """For what can be entered by itself, and is not held."""
 WORDS = [
+    (r"\b([Aa])n(\s+)(?:(`)async |async\s+(?=context|iterator))", r"\1\2\3"),
+    (r"the\s+(block|function)\s+is\s+cancelled", "the grant's `lost` event is set"),
+    (r"Cancelling(\s+the\s+call)", r"Interrupting\1"),
+    (r"is\s+cancelled(\s+or\s+times)", r"is interrupted\1"),
+    (r"\b(calling|affected|waiting|Each|A|a)(\s+)task\b", r"\1\2thread"),
+    (r"\bTasks\b", "Threads"),
     (r"async (with|for)\b", r"\1"),
     (r"await (cluster|\w+\.)", r"\1"),
     (r"folkmoot\.open", "folkmoot.sync.open"),
@@ -395,11 +401,19 @@ def _docstring(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef, inde
     width = 100 - indent
     if len(text) + 6 <= width and "\n" not in text:
         return f'"""{text}"""'
-    paragraphs = [
-        part if max(map(len, part.splitlines())) <= width else textwrap.fill(part, width)
-        for part in text.split("\n\n")
-    ]
-    return '"""' + "\n\n".join(paragraphs) + '\n"""'
+    paragraphs = [_refilled(part, width) for part in f'"""{text}'.split("\n\n")]
+    return "\n\n".join(paragraphs) + '\n"""'
+
+
+def _refilled(paragraph: str, width: int) -> str:
+    """Wrap lines that have become too long, keeping the layout of a section such as `Args:`."""
+    lines = paragraph.splitlines()
+    if max(map(len, lines)) <= width:
+        return paragraph
+    if lines[0] not in ("Args:", "Returns:", "Raises:"):
+        return textwrap.fill(paragraph, width)
+    indent = " " * (4 if lines[0] == "Returns:" else 8)
+    return "\n".join(textwrap.fill(line, width, subsequent_indent=indent) for line in lines)
 
 
 def _indented(text: str) -> str:
