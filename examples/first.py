@@ -1,4 +1,4 @@
-"""A lock in this process: the six lines of the README.
+"""A lock in this process: the first example of the README.
 
 python examples/first.py
 """

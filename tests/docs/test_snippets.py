@@ -7,7 +7,8 @@ about a map without twelve lines around them. An HTML comment on the line before
     <!-- snippet: continues -->       go on in the namespace of the block before it, in one run
     <!-- snippet: skip REASON -->     do not run it; the reason shows in the report
 
-Each program runs on asyncio and on trio.
+Each program runs on asyncio and on trio. The URL of `folkmoot up`, "folkmoot://127.0.0.1:7400", is
+replaced by "memory://", so that the tests need no server and never touch a developer's cluster.
 """
 
 import ast
@@ -29,6 +30,7 @@ import attrs
 import pytest
 
 ROOT = Path(__file__).parent.parent.parent
+LOCAL_URL = '"folkmoot://127.0.0.1:7400"'
 FENCE = re.compile(r"^(?P<indent> *)(?P<ticks>`{3,})(?P<language>[\w-]*)")
 MARK = re.compile(r"^ *<!-- snippet: *(?P<word>[a-z]+) *(?P<reason>.*?) *-->$")
 
@@ -46,7 +48,9 @@ class Program:
         """Compile with the page's own line numbers, so that a traceback points into the page."""
         flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
         return [
-            compile("\n" * line + text, self.path, "exec", flags=flags)
+            compile(
+                "\n" * line + text.replace(LOCAL_URL, '"memory://"'), self.path, "exec", flags=flags
+            )
             for line, text in self.blocks
         ]
 

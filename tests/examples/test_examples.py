@@ -1,4 +1,4 @@
-"""Every example runs: in memory on both backends, and the README's three on real servers too.
+"""Every example runs: in memory on both backends, and three of them on real servers too.
 
 They are run as a reader runs them, as `__main__`, and judged by what they print.
 """
