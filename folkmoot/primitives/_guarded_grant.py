@@ -143,7 +143,7 @@ class Holding:
         """What the release says beside the token."""
         self.part = 1
         """How much of the whole it wants, or holds."""
-        self.token = 0
+        self.token = self._session_id = 0
         self.fence = (0, 0)
         self.answer: Any = None
         """The answer to the command that claimed."""
@@ -191,7 +191,7 @@ class Holding:
         ending = self.ending
         if ending is not None or self.released is not None:
             return ending
-        late = self.counts and self.resource.client.is_overdue()
+        late = self.counts and self.resource.client.has_expired(self._session_id)
         # Between the two looks the loop (of another thread) may have noted a more precise cause.
         return self.ending or (Ending("expired") if late else None)
 
@@ -248,7 +248,7 @@ class Holding:
 
     def take(self, token: int, session_id: int) -> None:
         """It is granted: held, if the session under which it was asked for goes on."""
-        self.token = token
+        self.token, self._session_id = token, session_id
         self.fence = (self.resource.resource_id, token)
         self.counts = True
         if self.resource.client.telemetry is not None:
@@ -282,8 +282,8 @@ class Holding:
 
     def lose(self, ending: Ending) -> None:
         """The cluster has ended it, or is certain to: nothing is left to release."""
-        self.counts = False
         self._end(ending)
+        self.counts = False
         self.forget()
 
     def revoke(self, ending: Ending) -> None:

@@ -209,7 +209,7 @@ class _Body:
     """What a grant tells the thread whose code it guards. From the grant's beginning to its end."""
 
     def __init__(self, grant: _guarded_grant.Grant, owner: Caller) -> None:
-        self.lost = Lost()
+        self.lost = Lost(partial(_is_lost, grant, this_process()))
         self.owner = owner
         """Who has obtained the grant."""
         self._grant = grant
@@ -244,6 +244,10 @@ class _Body:
                 text = "%s; the thread that it guards is told, and cannot be stopped"
                 logger.warning(text, error)
             caller.interrupt(error, self._around)
+
+
+def _is_lost(grant: _guarded_grant.Grant, process: object) -> bool:
+    return process is not this_process() or grant.error_of_loss() is not None
 
 
 def _living(guards: list[ref[Any]]) -> list[ref[Any]]:

@@ -15,7 +15,9 @@ class Lost(threading.Event):
     waits for an event loop that waits for that lock; one that raises may leave it taken for good.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_lost: Callable[[], bool] = bool) -> None:
+        self._is_lost = is_lost
+        """Reads the clock: after a pause, the holder may run before the loop sets the flag."""
         self._flag = False
         self._gates: set[threading.Lock] = set()
         """One for each thread that waits."""
@@ -23,7 +25,7 @@ class Lost(threading.Event):
 
     def is_set(self) -> bool:
         """Whether it is set."""
-        return self._flag
+        return self._flag or self._is_lost()
 
     def clear(self) -> None:
         """Unset it."""
@@ -45,11 +47,11 @@ class Lost(threading.Event):
         gate.acquire()
         try:
             self._gates.add(gate)  # before the look at the flag: `set` sees it, or was before
-            if not self._flag:
+            if not self.is_set():
                 gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
         finally:
             self._gates.discard(gate)
-        return self._flag
+        return self._flag or self._is_lost()
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this in a thread of its own once it is set; now, if it is."""

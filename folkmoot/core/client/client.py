@@ -241,15 +241,25 @@ class Client:
         return 0 if session.doomed else session.id
 
     def is_overdue(self) -> bool:
-        """Whether the local deadline has passed, so that all that the session owns is lost.
-
-        Any thread may ask, also before the loop has noticed. Once it was said it stays true, and
-        the session ends, even if an answer that was waiting would have moved the deadline on.
-        Raises UsageError in a fork: what its parent holds is not the child's.
-        """
+        """Whether the current session has passed its local deadline. See `has_expired`."""
         self._home.check_process()
         session = self.core.session
-        if self._now() >= self.core.local_deadline:
+        return session.owns and self.has_expired(session.id)
+
+    def has_expired(self, session_id: int) -> bool:
+        """Whether that session has ended or passed its local deadline. Safe from any thread.
+
+        Once true, it stays true and the session ends, even if an unread acknowledgement would
+        have extended the deadline. Raises UsageError in a forked process.
+        """
+        self._home.check_process()
+        # The loop may replace the session at any point. Reading it last proves that the deadline
+        # was that of this session.
+        is_late = self._now() >= self.core.signs.local_deadline
+        session = self.core.session
+        if session.id != session_id or session.doomed:
+            return True
+        if is_late:
             self._overdue = session
         return self._overdue is session
 
