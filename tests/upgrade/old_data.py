@@ -34,8 +34,9 @@ PROGRAM = (sys.executable, "-m", "folkmoot")
 PARTS = ("snapshot", "log")
 """Each resource is there twice: written before the backup, which compacts, and after it."""
 HOUR_S = 3600
-IS_SINCE_0_2 = not folkmoot.__version__.startswith("0.1.")
-IS_SINCE_0_3 = not folkmoot.__version__.startswith(("0.1.", "0.2."))
+IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
+IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
+HAS_BACKUPS = (Path(folkmoot.__file__).parent / "cli" / "snapshot.py").exists()
 
 
 class Tally(folkmoot.Machine):
@@ -300,7 +301,7 @@ async def _servers(work: Path, kept: Path, count: int) -> dict[str, Any]:
             if IS_SINCE_0_2:
                 await _join_and_leave(url)
                 offers[part] = await _offer(url, part)
-            if part == "snapshot":
+            if part == "snapshot" and HAS_BACKUPS:
                 await anyio.run_process(save, cwd=work, stderr=None)
 
     try:

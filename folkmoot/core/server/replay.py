@@ -4,7 +4,8 @@ What it is: what a server does when it starts, and then as a leader tells it wha
 one go and up to the log's end. What it is not: consensus. Which of the last entries were committed
 no member knows by itself: so there may be some in the state that were never acknowledged.
 
-Who drives it: the commands that work on the directory of a stopped member, step by step.
+Who drives it: the commands that work on the directory of a stopped member, and a server that is
+about to migrate its directory, step by step.
 """
 
 from __future__ import annotations
@@ -128,6 +129,25 @@ class Replay:
         while not freeze.step(SLICE_BYTES):
             yield 0
         return freeze
+
+
+def trial_replay(
+    store: LogStore, config: NodeConfig, registry: Registry
+) -> Generator[tuple[int, int], None, None]:
+    """Replay the whole log and discard the result. Yields the current and the last index.
+
+    A server writes to its log before it applies it, and that write migrates an old directory. This
+    raises the errors that would stop the server while the earlier release can still take over.
+    """
+    replay = Replay(store, config, registry)
+    for _ in replay.restore():
+        yield 0, store.last_index
+    try:
+        for batch in replay.apply():
+            yield batch.first_index, store.last_index
+    except EntryFault as fault:
+        error = fault.__cause__ or fault
+        raise error from error.__cause__
 
 
 def cut_before(store: LogStore, index: int) -> None:

@@ -23,10 +23,10 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from functools import partial
 from random import Random, SystemRandom
-from typing import Any
+from typing import Any, TypeVar
 
 import anyio
 import anyio.lowlevel
@@ -51,6 +51,7 @@ from folkmoot.core.server.incoming_links import IncomingLinks
 from folkmoot.core.server.joining import check_alone, check_free, join, join_again
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
+from folkmoot.core.server.replay import trial_replay
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
@@ -72,6 +73,7 @@ from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
 
 log = loggers.server
+T = TypeVar("T")
 
 IDLE_S = 10.0
 """The loop turns at least this often, whatever its timers say."""
@@ -243,7 +245,11 @@ class Server:
             *(self.transport, self.rng, leave_s, self._peer_changed, self.wakeup.set), listed
         )
         try:
-            multiplexer, configuration = await self._restore(store)
+            if store.needs_migration:
+                trial = trial_replay(store, config, self._registry)
+                await self._run_steps("checking the log before migrating it", trial)
+            steps = restored(store, config, self._registry, Multiplexer)
+            multiplexer, configuration = await self._run_steps("restoring the state", steps)
             raft = recovered_raft(
                 store,
                 config,
@@ -298,19 +304,18 @@ class Server:
                 f"are {others}: run it with `folkmoot server`, and open the cluster by address"
             )
 
-    async def _restore(self, store: LogStore) -> tuple[Multiplexer, Configuration]:
-        """Make the state as of the snapshot, letting others run meanwhile."""
-        steps = restored(store, self.config, self._registry, Multiplexer)
+    async def _run_steps(self, title: str, steps: Generator[tuple[int, int | None], None, T]) -> T:
+        """Run a long part of recovery, reporting its progress and yielding to other tasks."""
         let_run_s = time.monotonic()
         while True:
             try:
                 done, total = next(steps)
             except StopIteration as end:
                 self.progress.report(None)
-                found: tuple[Multiplexer, Configuration] = end.value
+                found: T = end.value
                 return found
             if time.monotonic() - let_run_s >= LET_RUN_S:
-                self.progress.report(Progress("restoring the state", done, total, "entries"))
+                self.progress.report(Progress(title, done, total, "entries"))
                 await anyio.lowlevel.checkpoint()
                 let_run_s = time.monotonic()
 

@@ -185,11 +185,25 @@ class PendingEvents:
 
         `shared` has the events of all sessions: what many of them were told is one object again.
         """
+        if len(data) == 3:
+            data = _flatten_batches(*data)
         self.acked, self.last, indexes, events, sources, lost = data
         self._before = self.last
         for index, event, source in zip(indexes, events, sources, strict=True):
             self.add(index, shared.setdefault(event, event), source)
         self.lost = dict.fromkeys(lost)
+
+
+def _flatten_batches(acked: int, last: int, batches: list[Any]) -> list[Any]:
+    """Convert a record from before 0.1.0, whose batches are [index, previous, events, sources]."""
+    indexes: list[int] = []
+    events: list[bytes] = []
+    sources: list[int] = []
+    for index, _, batch_events, batch_sources in batches:
+        indexes += [index] * len(batch_events)
+        events += batch_events
+        sources += batch_sources
+    return [acked, batches[0][1] if batches else last, indexes, events, sources, []]
 
 
 def wrong_kind(kind: object) -> Exception:

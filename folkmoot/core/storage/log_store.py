@@ -52,6 +52,7 @@ from folkmoot.core.storage.known_faults import (
     renew_known_faults,
     write_known_faults,
 )
+from folkmoot.core.storage.manifest import is_outdated
 from folkmoot.core.storage.recovery import Recovered, open_directory
 from folkmoot.core.storage.segment import Segment, read_batches
 from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
@@ -89,11 +90,25 @@ class LogStore:
         self.recovered = opened.recovered
         self.known_faults = read_known_faults(files)
         """What an operator has marked as broken."""
-        if files.keyring.keys:
+        self.needs_migration = is_outdated(files)
+        """Whether the directory has an earlier format. The first write migrates it, so a start that
+        fails before then leaves it usable by the release that wrote it.
+        """
+        if not self.needs_migration:
+            self._renew_encryption()
+
+    def _migrate(self) -> None:
+        """Lock out the earlier release, which would misread new entries. One rename does that."""
+        self._log.replace_manifest(self._log.manifest)
+        self._renew_encryption()
+        self.needs_migration = False
+
+    def _renew_encryption(self) -> None:
+        if self._files.keyring.keys:
             # Records that a crash has lost used the nonces behind the log's end, and there may be
             # no trace of them. So nothing is ever appended with the key of an earlier life.
             self._log.renew()
-            renew_known_faults(files)
+            renew_known_faults(self._files)
 
     @classmethod
     def open(cls, files: Files, config: StorageConfig, identity: Identity | None) -> LogStore:
@@ -190,6 +205,8 @@ class LogStore:
             return self._written_number
 
     def _write(self, writes: Sequence[Write]) -> None:
+        if self.needs_migration:
+            self._migrate()
         for one in writes:
             if one.hard_state is not None:
                 self._change_hard_state(writes)

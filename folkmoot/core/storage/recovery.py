@@ -115,9 +115,6 @@ def open_directory(
         # Bugs A2: a term is durable before its entries are, so this hard state is not the last one.
         why = f"term {state.state.term}, and the log has an entry of term {last.last_term}"
         raise corrupt(files.describe(hard_state.NAME), 0, why)
-    if manifest.is_outdated(files):
-        # The release that wrote it must refuse it from now on: it passes over entries of this one.
-        manifest.replace_manifest(files, found)
     recovered = Recovered(
         created=created,
         batches=sum(len(one.firsts) for one in segments),

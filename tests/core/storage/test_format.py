@@ -169,7 +169,9 @@ def test_a_manifest_of_an_earlier_version_is_replaced() -> None:
     files = MemoryFiles(golden("log") | {"MANIFEST": old})
     log = Log(files)
     assert log.store.last_index == 8
-    assert files.contents()["MANIFEST"][8] == 3, "at once: 0.1.0 would misread what is written now"
+    assert files.contents()["MANIFEST"] == old, "the start may still fail"
+    log.store.write([])
+    assert files.contents()["MANIFEST"][8] == 3, "0.1.0 would misread what is written from now on"
     assert Log(MemoryFiles(files.contents())).all() == log.all()
 
 
