@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from folkmoot.core import errors
+from folkmoot.transport.tls_hint import TLS_HINT
 
 
 class ExitCode(enum.IntEnum):
@@ -111,6 +112,15 @@ _ANOTHER = (
 OTHER_RELEASE = "speaks protocol version"
 """In the error of a connection to a server of another release."""
 _RELEASES = "the servers run another release: use its command line, and see docs/upgrading.md"
+_TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs/security.md"
+# Matched by text: a timeout quotes the cause for each address, and a cause can come from a server
+# of an older release.
+_HINT_BY_CAUSE = {
+    OTHER_RELEASE: _RELEASES,
+    TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
+    "TLS: ": _TLS_MISMATCH,
+    "during the TLS handshake": _TLS_MISMATCH,
+}
 
 # First match wins: a class stands above its base.
 _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
@@ -191,6 +201,13 @@ def after_change(failure: Failure, applied: errors.Applied) -> Failure:
     )
 
 
+def _hint_for_cause(message: str, exit_code: ExitCode) -> str:
+    """Return advice for a known cause of a failed connection, or an empty string."""
+    if exit_code not in (ExitCode.UNAVAILABLE, ExitCode.PROTOCOL):
+        return ""
+    return next((hint for cause, hint in _HINT_BY_CAUSE.items() if cause in message), "")
+
+
 def failure_of(error: BaseException) -> Failure | None:
     """Describe an error that can happen to a user; None for what only a bug can raise.
 
@@ -203,8 +220,7 @@ def failure_of(error: BaseException) -> Failure | None:
             for kind, exit_code, hint in _TABLE:
                 if isinstance(leaf, kind):
                     message = Exception.__str__(leaf)
-                    # By its words: they are those of a server, which may be of an older release.
-                    own = _RELEASES if OTHER_RELEASE in message else leaf.hint
+                    own = _hint_for_cause(message, exit_code) or leaf.hint
                     return Failure(exit_code, leaf.code, message, own or hint, leaf.applied)
     for leaf in found:
         # By name: its module has much to import, only to say this.

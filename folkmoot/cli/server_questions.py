@@ -23,6 +23,7 @@ from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.tls import Tls
+from folkmoot.transport.tls_hint import with_tls_hint
 
 _FRAME_BYTES_MAX = 16 << 20
 _NAME = "folkmoot command line"
@@ -50,6 +51,7 @@ class Conversation:
     def __init__(self, address: str, stream: ByteStream, timeout_s: float) -> None:
         self.address = address
         self._stream = stream
+        self._has_reply = False
         self._timeout_s = timeout_s
         self._reader = FrameReader(_FRAME_BYTES_MAX)
         self._answers: deque[tuple[int, bytes]] = deque()
@@ -100,7 +102,7 @@ class Conversation:
         except TimeoutError:
             raise self._silent(self._timeout_s) from None
         except (OSError, anyio.BrokenResourceError) as error:
-            raise ConnectionLost(f"{self.address}: {cause_of(error)}") from None
+            raise self._lost(cause_of(error)) from None
 
     async def _next(self, wanted: FrameType, timeout_s: float) -> list[Any]:
         try:
@@ -110,11 +112,9 @@ class Conversation:
         except TimeoutError:
             raise self._silent(timeout_s) from None
         except anyio.EndOfStream:
-            is_plain = not isinstance(self._stream, SecureStream)
-            why = " (if it has TLS, name a certificate in FOLKMOOT_TLS_DIRECTORY)" * is_plain
-            raise ConnectionLost(f"{self.address} has closed the connection{why}") from None
+            raise self._lost("closed by the other side") from None
         except (OSError, anyio.BrokenResourceError) as error:
-            raise ConnectionLost(f"{self.address}: {cause_of(error)}") from None
+            raise self._lost(cause_of(error)) from None
         frame_type, body = self._answers.popleft()
         if frame_type != wanted:
             raise RemoteProtocolError(f"{self.address} sent a frame of type {frame_type}")
@@ -122,11 +122,17 @@ class Conversation:
 
     def _take(self, data: bytes) -> None:
         for frame_type, _, body in self._reader.feed(data):
+            self._has_reply = True
             if frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 raise from_wire(code, f"{self.address}: {message}")
             if frame_type not in self._passed_over:
                 self._answers.append((frame_type, body))
+
+    def _lost(self, reason: str) -> ConnectionLost:
+        is_plaintext = not isinstance(self._stream, SecureStream)
+        reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
+        return ConnectionLost(f"{self.address}: {reason}")
 
     def _silent(self, timeout_s: float) -> ConnectionLost:
         return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s")

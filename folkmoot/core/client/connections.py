@@ -19,6 +19,7 @@ from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.session import SessionClient
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
+from folkmoot.transport.tls_hint import with_tls_hint
 
 Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
 """(whose, frames, ""): received. (whose, [], text): connected. (whose, None, reason): ended."""
@@ -31,13 +32,23 @@ class Connection:
     inbox.
     """
 
-    __slots__ = ("_attempt", "_inbox", "_take_inbox", "_unwanted", "limits", "link", "number")
+    __slots__ = (
+        "_attempt",
+        "_has_reply",
+        "_inbox",
+        "_take_inbox",
+        "_unwanted",
+        "limits",
+        "link",
+        "number",
+    )
 
     def __init__(self, number: int, inbox: Inbox, take_inbox: Callable[[], None]) -> None:
         self.number = number
         self._inbox = inbox
         self._take_inbox = take_inbox
         self._unwanted = ""
+        self._has_reply = False
         self._attempt: anyio.CancelScope | None = None
         self.link: Link | None = None
         self.limits: LimitsConfig | None = None
@@ -69,11 +80,14 @@ class Connection:
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         """Take what a link has received."""
+        self._has_reply = True
         self._inbox.append((self, frames, ""))
         self._take_inbox()
 
     def on_closed(self, link: Link | None, reason: str) -> None:
         """Take the end of a link, or of the attempt."""
+        is_plaintext = link is not None and link.identity is None
+        reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
         self._put(None, reason)
 
     def _put(self, frames: list[Frame] | None, text: str) -> None:

@@ -37,6 +37,7 @@ from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
+from folkmoot.transport.tls_hint import with_tls_hint
 
 log = loggers.server
 
@@ -66,6 +67,7 @@ class _Answers:
     leader_address: str = ""
     """Of the leader, if it is another server."""
     cluster_id: bytes = b""
+    has_reply: bool = False
     result: Any = None
     error: FolkmootError | None = None
     came: anyio.Event = attrs.field(factory=anyio.Event)
@@ -77,6 +79,7 @@ class _Answers:
         return cls()
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        self.has_reply = True
         for frame_type, _, body in frames:
             if frame_type == FrameType.WELCOME:
                 _, self.cluster_id, node_id, leader_id, address, _ = decode(frame_type, body)
@@ -92,7 +95,9 @@ class _Answers:
 
     def on_closed(self, link: Link, reason: str) -> None:
         if not self.came.is_set():
-            self.error = ConnectionLost(f"{link.remote} closes the connection")
+            self.error = ConnectionLost(
+                with_tls_hint(reason, is_plaintext=link.identity is None, has_reply=self.has_reply)
+            )
             self.came.set()
 
 
@@ -165,7 +170,7 @@ async def join(
         except Elsewhere as error:  # from here, that address may lead to another cluster
             address, cluster_id = error.leader
         except (Unavailable, OtherCluster) as error:
-            text = f"{address}: {error}; the first server of a new cluster starts without --join"
+            text = f"{address}: {error}; --join needs the client address of a running member"
             waiting.goes_on(text, anyio.current_time())
             rounds += 1
             if rounds >= len(given) and gives_up() and isinstance(error, ConnectionLost):

@@ -26,6 +26,7 @@ from folkmoot.core.client_frames import FrameType, decode
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
 from folkmoot.core.reminder import Reminder
 from folkmoot.core.types import NodeId
+from folkmoot.transport.tls_hint import with_tls_hint
 
 if TYPE_CHECKING:
     from folkmoot.core.raft import Configuration
@@ -103,6 +104,7 @@ class PeerLink:
     """Why one of the two refuses the other, while that is so."""
     scope: anyio.CancelScope = attrs.field(factory=anyio.CancelScope)
     """Ends it: at its deadline, where the member has left."""
+    _has_reply: bool = False
     _is_misled: bool = False
     """Somebody else is where that member was."""
     _down: anyio.Event = attrs.field(factory=anyio.Event)
@@ -112,6 +114,7 @@ class PeerLink:
 
     def on_frames(self, link: Link, frames: list[tuple[int, int, bytes]]) -> None:
         """Take answers to HELLO; there are no others."""
+        self._has_reply = True
         try:  # first of all: a refusal, too, is believed only of that member
             self.owner.greeting.check_certificate(self.node_id, link.identity)
         except RemoteProtocolError as error:
@@ -185,7 +188,7 @@ class PeerLink:
         delay, delay_max = RECONNECT_S
         cause = ""
         while True:
-            self._down, is_there = anyio.Event(), False
+            self._down, self._has_reply, is_there = anyio.Event(), False, False
             is_guess = bool(cause) and self.address not in self.places
             try:
                 with anyio.fail_after(CONNECT_TIMEOUT_S):
@@ -200,7 +203,11 @@ class PeerLink:
                 self.link.immediate, self.link.on_room = True, self.owner.wake
                 self.greet()
                 await self._down.wait()
-                why = self.refused or f"{self.address} closes the connection"
+                why = self.refused or with_tls_hint(
+                    f"{self.address} closed the connection",
+                    is_plaintext=transport.identity is None,
+                    has_reply=self._has_reply,
+                )
                 if not self.refused:
                     delay, is_there = RECONNECT_S[0], True
             if is_there or not is_guess:  # the answer at another member's address explains nothing

@@ -125,6 +125,8 @@ class OwnCluster:
             )
         if self._foreign and self._foreign.issuperset(self.given):
             return OtherCluster(
-                "another cluster answers at all of its addresses, so its own is gone: open it anew"
+                "a different cluster now answers at all of this client's addresses: restart the "
+                "application or call folkmoot.open() again. `folkmoot up` creates a new cluster on "
+                "every start; use `folkmoot up --data DIR` to keep one across restarts"
             )
         return None

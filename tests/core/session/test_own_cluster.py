@@ -283,7 +283,8 @@ def test_a_client_ends_only_while_another_cluster_is_at_every_address() -> None:
     for address in "ab":
         assert cluster.why_to_end() is None
         cluster.refused(address, is_check=False)
-    assert "its own is gone" in str(cluster.why_to_end())
+    assert "a different cluster now answers" in str(cluster.why_to_end())
+    assert "folkmoot up --data DIR" in str(cluster.why_to_end())
     cluster.welcomed("a", CLUSTER, (), is_check=False)
     assert cluster.why_to_end() is None
 

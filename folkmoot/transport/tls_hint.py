@@ -1,0 +1,12 @@
+"""The advice for a plaintext connection that the server closed without a reply.
+
+A TLS server cannot explain its refusal to a plaintext client. It closes or resets the connection.
+A proxy without a backend looks the same, so the advice is conditional.
+"""
+
+TLS_HINT = "if the server uses TLS, set FOLKMOOT_TLS_DIRECTORY to your certificate directory"
+
+
+def with_tls_hint(reason: str, *, is_plaintext: bool, has_reply: bool) -> str:
+    """Return why a connection ended, with the advice if a missing certificate could explain it."""
+    return f"{reason}; {TLS_HINT}" if is_plaintext and not has_reply else reason
