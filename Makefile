@@ -1,7 +1,7 @@
-# `make` alone lists the targets. All of them share one virtual environment, .venv, which the stamp
-# files below keep in step with pyproject.toml: `demo` needs the package alone, all others the tools
-# for development as well. Nothing is installed outside this directory.
-# Options: PYTHON=python3.12, ARGS="-k lock" (for test and bench), SEED=n (for sim and fuzz),
+# `make` alone lists the targets. All but `test-lowest` share one virtual environment, .venv, which the
+# stamp files below keep in step with pyproject.toml: `demo` needs the package alone, all others the
+# tools for development as well. Nothing is installed outside this directory.
+# Options: PYTHON=python3.12, ARGS="-k lock" (for tests and bench), SEED=n (for sim and fuzz),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
 # COMPACTION="--keys 100000 --seconds 30" (for bench).
 
@@ -19,27 +19,35 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.stamp
 RUN := $(VENV)/.run
 SITE := $(VENV)/.site
+LOWEST := build/lowest
+PYTEST := pytest -n 2 --dist worksteal
+QUICK := --suite quick --hypothesis-profile seeded
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 # Many container images set this. Each process that a test starts would compile the package anew.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test verify fix bench soak sim fuzz docs notes clean
+.PHONY: help setup demo test test-long test-lowest verify fix bench soak sim fuzz docs notes clean
 .PHONY: bugs programs inputs mutants load evidence dist-check
 
 help: ## list these targets
-	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
+	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
 
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(STAMP) ## run all tests
-	$(BIN)/pytest -n 2 --dist worksteal $(ARGS)
+test: $(STAMP) ## run the quick suite: under five minutes on two cores
+	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
-verify: $(STAMP) ## lint, format check, types, layering and purity, bans, snippets of the docs, audit
-	@failed=; for check in "ruff check ." "ruff format --check ." mypy \
-	  "pytest -q tests/test_layering.py tests/test_bans.py tests/docs" "python -m tests.audit"; do \
+test-long: $(STAMP) ## run all other tests: real processes, faults, hundreds of simulated clusters
+	$(BIN)/$(PYTEST) --suite long $(ARGS)
+
+test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
+	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
+
+verify: $(STAMP) ## lint, format check, type check, dependency audit
+	@failed=; for check in "ruff check ." "ruff format --check ." mypy "python -m tests.audit"; do \
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }
 
@@ -134,6 +142,14 @@ $(STAMP): pyproject.toml | $(BIN)/python
 	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e '.[dev]'; }
 	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
 	@touch $(RUN) $@
+
+$(LOWEST)/.stamp: pyproject.toml tests/lowest_versions.py | $(STAMP)
+	@echo "Installing the lowest supported versions into $(LOWEST) ..."
+	@$(BIN)/python -m venv $(LOWEST)
+	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/constraints.txt
+	$(LOWEST)/bin/python -m pip --disable-pip-version-check --quiet install --no-compile \
+		--constraint $(LOWEST)/constraints.txt -e '.[dev,fast]'
+	@touch $@
 
 $(SITE): pyproject.toml | $(BIN)/python
 	@echo "Installing the tools for the website into $(VENV) ..."

@@ -1,6 +1,6 @@
 """Certificates for a cluster: its own authority, and what each server and client gets from it.
 
-The only module that needs the package cryptography; only the command line imports it. What a
+Import this module lazily: it loads cryptography, which most programs do not need. What a
 certificate says of its holder is read by `transport/credentials.py`, which also says what it means.
 
 Each gets a folder with three files, whose names are those of a Kubernetes secret of certificates,

@@ -45,11 +45,8 @@ class Cron(_Clock):
     """By a cron expression, "0 3 * * *", in a time zone."""
 
     def __init__(self, expression: str, timezone: str = "UTC") -> None:
-        try:
-            from cronsim import CronSim, CronSimError
-        except ModuleNotFoundError as error:
-            text = "cron expressions need another package: pip install cronsim"
-            raise UsageError(text) from error
+        from cronsim import CronSim, CronSimError  # lazy: most programs use no cron expression
+
         try:
             self._zone: tzinfo = UTC if timezone == "UTC" else ZoneInfo(timezone)
             CronSim(expression, datetime.fromtimestamp(0, self._zone))

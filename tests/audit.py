@@ -15,7 +15,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-EXTRAS = ("certs", "cron", "fast")
+EXTRAS = ("fast",)
 _UNREACHABLE = re.compile(r"Could not connect|ServiceError|requests\.exceptions\.")
 
 

@@ -1,10 +1,15 @@
-"""What all tests share: both anyio backends, `--rewrite`, and settings for Hypothesis."""
+"""What all tests share: both anyio backends, `--rewrite`, `--suite`, and settings for Hypothesis."""
 
+import gc
 import os
+from collections.abc import Generator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from hypothesis import settings
+
+pytest_plugins = ["tests.suites"]
 
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
 for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:
@@ -12,6 +17,7 @@ for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:
 
 # A deadline per example would measure the machine, not the code; pytest-timeout catches hangs.
 settings.register_profile("folkmoot", deadline=None, print_blob=True)
+settings.register_profile("seeded", settings.get_profile("folkmoot"), derandomize=True)
 settings.load_profile("folkmoot")
 
 
@@ -21,6 +27,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="write what golden scripts and files get into them, to be reviewed as a diff",
     )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtestloop() -> Generator[None, object, object]:
+    """Hide the imported modules and collected tests from the garbage collector.
+
+    Scanning them takes longer than most tests, and every run in virtual time starts with a full
+    collection. Such a run also unfreezes the heap when it ends, so that call is disabled here.
+    """
+    gc.collect()
+    gc.freeze()
+    without_unfreeze = SimpleNamespace(**vars(gc) | {"unfreeze": lambda: None})
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("folkmoot.testing.virtual_time.gc", without_unfreeze)
+        try:
+            return (yield)
+        finally:
+            gc.unfreeze()  # pytest's final collection must still find unclosed resources
 
 
 @pytest.fixture(scope="session")

@@ -1,0 +1,34 @@
+"""The split into a quick and a long suite."""
+
+import pytest
+
+from tests.suites import COLLECTED, PATTERNS, compile_patterns, suite_of
+
+
+@pytest.mark.parametrize(
+    ("node_id", "markers", "suite"),
+    [
+        ("test_new.py::test_a", {"anyio"}, "quick"),
+        ("test_new.py::test_a", {"slow"}, "long"),
+        ("test_new.py::test_a", {"e2e"}, "long"),
+        ("faults/test_new.py::test_a", set(), "long"),
+        ("faults_of_users/test_new.py::test_a", set(), "quick"),
+        ("sim/test_simulation.py::test_seeds[0]", {"sim"}, "quick"),
+        ("sim/test_simulation.py::test_seeds[0]", {"sim", "slow"}, "long"),
+        ("sim/test_simulation.py::test_seeds[10]", {"sim"}, "long"),
+    ],
+)
+def test_rule_precedence(node_id, markers, suite):
+    assert suite_of(f"tests/{node_id}", markers) == suite
+
+
+def test_every_entry_matches_a_test(pytestconfig):
+    if any(pytestconfig.getoption(name, None) for name in ("file_or_dir", "ignore", "lf")):
+        pytest.skip("only some of the tests were collected")
+    collected = pytestconfig.stash[COLLECTED]
+    stale = [
+        pattern
+        for pattern in PATTERNS["quick"] + PATTERNS["long"]
+        if not any(map(compile_patterns([pattern]).match, collected))
+    ]
+    assert not stale, "update or remove these entries in tests/suites.toml"
