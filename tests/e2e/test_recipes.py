@@ -11,8 +11,8 @@ import pytest
 pytestmark = pytest.mark.e2e
 
 PAGE = (Path(__file__).parent.parent.parent / "docs" / "recipes.md").read_text()
-NIGHT, _, _ = PAGE.partition("\n## Workers")
-CRONTAB, SCRIPT, MARK_FIRST, PROGRAM = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
+NIGHT = PAGE.partition("\n## Once per night")[2].partition("\n## ")[0]
+CRONTAB, SCRIPT, PROGRAM, MARK_FIRST = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
 
 
 @pytest.fixture
