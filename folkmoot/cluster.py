@@ -107,7 +107,7 @@ _PAGE = 1000
 
 @attrs.frozen
 class ResourceInfo:
-    """A resource's entry in the directory."""
+    """A resource, as listed by `Cluster.resources()`."""
 
     name: str
     id: int
@@ -115,9 +115,9 @@ class ResourceInfo:
     type_version: int
     config: Mapping[str, Any]
     sessions: int
-    """How many sessions have it open."""
+    """Number of sessions that have the resource open."""
     broken: str | None = None
-    """Why nothing can be done with it but delete it: its machine failed. None: it is sound."""
+    """Why the resource's state machine failed, or `None`. A broken resource can only be deleted."""
 
 
 Resources = list[ResourceInfo]
@@ -133,10 +133,14 @@ Names = list[str]
     }
 )
 class Cluster:
-    """A cluster, entered with `async with`; the primitives in it by name, which no two types share.
+    """A client session, and the entry point to every primitive.
 
-    Make one with `folkmoot.open`. Entering does not wait for the network (`wait_ready` does);
-    leaving closes the session, so that locks are released and candidates leave at once.
+    Create one with `folkmoot.open()` and enter it with `async with`. Entering does not wait for a
+    connection; use `wait_ready()` for that. Leaving closes the session and releases everything that
+    it holds.
+
+    Methods such as `lock()` and `map()` do no I/O: the resource is created on first use. All
+    primitives share one namespace, and each name has one type.
     """
 
     def __init__(
@@ -169,10 +173,15 @@ class Cluster:
     # entering and leaving
 
     async def start(self) -> Self:
-        """Start the node, where it is embedded, and the client: what `async with` does first.
+        """Start the client and any embedded server, without `async with`.
 
-        For where no `async with` can stand around the program, as in the lifespan of a framework or
-        a fixture. Any task may call `close` afterwards.
+        Use this in a framework's startup hook or a fixture. Any task can call `close()` later.
+
+        Returns:
+            This cluster.
+
+        Raises:
+            UsageError: The cluster was already started.
         """
         if self._background is not None:
             raise UsageError(f"{self!r} was entered before: open another one")
@@ -182,9 +191,10 @@ class Cluster:
         return self
 
     async def close(self) -> None:
-        """Close the session, so that its locks are released, then stop everything. Idempotent.
+        """Close the session, release its grants and stop any embedded server. Idempotent.
 
-        What has stopped an embedded server (a StorageError) is raised here.
+        Raises:
+            StorageError: A storage failure had stopped the embedded server.
         """
         await self._close(hurried=False)
 
@@ -270,23 +280,41 @@ class Cluster:
     @overload
     def map(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Map[V]: ...
     def map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Map[Any]:
-        """Return the map of that name; values of `type`, written by `codec`."""
+        """Return the named key-value map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Map(self._client.resource(name, "map"), type, codec=codec)
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
-        """Return the lock of that name.
+        """Return the named distributed lock.
 
-        `lock_delay`: how long it stays free after a holder was lost, rather than released it.
+        Args:
+            name: The resource's name.
+            lock_delay: Seconds to delay the next grant after a holder is lost. A normal release is
+                not delayed.
         """
         config = Lock.configuration(lock_delay)
         return Lock(self._client.resource(name, "lock", config=config))
 
     def read_write_lock(self, name: str) -> ReadWriteLock:
-        """Return the lock of that name, which many may hold to read, or one to write."""
+        """Return the named read-write lock.
+
+        Args:
+            name: The resource's name.
+        """
         return ReadWriteLock(self._client.resource(name, "read_write_lock"))
 
     def semaphore(self, name: str, *, permits: int | None = None) -> Semaphore:
-        """Return the semaphore of that name, which has so many permits when it is made, or 1."""
+        """Return the named semaphore.
+
+        Args:
+            name: The resource's name.
+            permits: Number of permits when the semaphore is created. The default is 1.
+        """
         config = Semaphore.configuration(permits)
         return Semaphore(self._client.resource(name, "semaphore", config=config))
 
@@ -299,28 +327,54 @@ class Cluster:
         self, name: str, type: type[V], *, codec: CodecName = "msgpack"
     ) -> Election[V]: ...
     def election(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Election[Any]:
-        """Return the election of that name; what its leaders proclaim is of `type`."""
+        """Return the named leader election.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that candidates publish.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Election(self._client.resource(name, "election"), type, codec=codec)
 
     def counter(self, name: str, *, bounds: tuple[int | None, int | None] | None = None) -> Counter:
-        """Return the counter of that name, which stays within `bounds`."""
+        """Return the named counter.
+
+        Args:
+            name: The resource's name.
+            bounds: Inclusive `(lowest, highest)` values. `None` stands for the signed 64-bit limit.
+
+        Raises:
+            ConfigError: `bounds` is not a pair.
+        """
         config = Counter.configuration(bounds)
         return Counter(self._client.resource(name, "counter", config=config))
 
     def latch(self, name: str, *, count: int | None = None) -> Latch:
-        """Return the latch of that name, which counts down from `count`, and opens at 0.
+        """Return the named countdown latch.
 
-        None: somebody else says how much there is.
+        Args:
+            name: The resource's name.
+            count: The initial count, or `None` if another client supplies it.
         """
         return Latch(self._client.resource(name, "latch"), count)
 
     def barrier(self, name: str, *, parties: int) -> Barrier:
-        """Return the barrier of that name, at which so many wait for each other."""
+        """Return the named barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
         config = Barrier.configuration(parties)
         return Barrier(self._client.resource(name, "barrier", config=config))
 
     def double_barrier(self, name: str, *, parties: int) -> DoubleBarrier:
-        """Return the double barrier of that name: so many begin together, and end together."""
+        """Return the named double barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
         config = DoubleBarrier.configuration(parties)
         return DoubleBarrier(self._client.resource(name, "double_barrier", config=config))
 
@@ -331,7 +385,13 @@ class Cluster:
     @overload
     def value(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Value[V]: ...
     def value(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Value[Any]:
-        """Return the value of that name, of `type`, written by `codec`."""
+        """Return the named single value.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Value(self._client.resource(name, "value"), type, codec=codec)
 
     @overload
@@ -343,7 +403,13 @@ class Cluster:
         self, name: str, type: type[V], *, codec: CodecName = "msgpack"
     ) -> SortedMap[V]: ...
     def sorted_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> SortedMap[Any]:
-        """Return the map of that name that is asked for by the order of its keys."""
+        """Return the named sorted map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return SortedMap(self._client.resource(name, "sorted_map"), type, codec=codec)
 
     @overload
@@ -355,7 +421,13 @@ class Cluster:
         self, name: str, type: type[V], *, codec: CodecName = "msgpack"
     ) -> MultiMap[V]: ...
     def multi_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> MultiMap[Any]:
-        """Return the map of that name whose keys have many values each."""
+        """Return the named multimap, which stores a set of values for each key.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return MultiMap(self._client.resource(name, "multi_map"), type, codec=codec)
 
     @overload
@@ -365,7 +437,13 @@ class Cluster:
     @overload
     def list(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> List[V]: ...
     def list(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> List[Any]:
-        """Return the list of that name; values of `type`, written by `codec`."""
+        """Return the named list.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return List(self._client.resource(name, "list"), type, codec=codec)
 
     @overload
@@ -375,7 +453,13 @@ class Cluster:
     @overload
     def tree(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Tree[V]: ...
     def tree(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Tree[Any]:
-        """Return the tree of that name: values of `type` at paths like "/a/b"."""
+        """Return the named tree, which stores values at paths such as `"/a/b"`.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Tree(self._client.resource(name, "tree"), type, codec=codec)
 
     @overload
@@ -385,31 +469,58 @@ class Cluster:
     @overload
     def group(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Group[V]: ...
     def group(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Group[Any]:
-        """Return the group of that name; what members say of themselves is of `type`."""
+        """Return the named membership group.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that members publish.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Group(self._client.resource(name, "group"), type, codec=codec)
 
     def set(self, name: str) -> Set:
-        """Return the set of texts of that name."""
+        """Return the named set of strings.
+
+        Args:
+            name: The resource's name.
+        """
         return Set(self._client.resource(name, "set"))
 
     def counter_map(self, name: str) -> CounterMap:
-        """Return the map of that name whose values are counted up and down."""
+        """Return the named map of counters.
+
+        Args:
+            name: The resource's name.
+        """
         return CounterMap(self._client.resource(name, "counter_map"))
 
     def registry(self, name: str) -> Registry:
-        """Return the registry of that name: services, and where their instances are."""
+        """Return the named service registry.
+
+        Args:
+            name: The resource's name.
+        """
         return Registry(self._client.resource(name, "registry"))
 
     def id_generator(self, name: str, *, block: int = 1) -> IdGenerator:
-        """Return the generator of that name. It asks the cluster for a `block` of ids at a time."""
+        """Return the named generator of unique IDs.
+
+        Args:
+            name: The resource's name.
+            block: Number of IDs to reserve with each request to the cluster.
+        """
         return IdGenerator(self._client.resource(name, "id_generator"), block=block)
 
     def rate_limiter(
         self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
     ) -> RateLimiter:
-        """Return the limiter of that name: `rate` pass per second, or `per` so many seconds.
+        """Return the named rate limiter.
 
-        `burst`: how many may pass at once after a pause; as many as the rate, if it is not given.
+        Args:
+            name: The resource's name.
+            rate: Number of permits per period.
+            per: The period in seconds, at least 0.001.
+            burst: Maximum number of permits available at once. The default is `rate`.
         """
         config = RateLimiter.configuration(rate, per, burst)
         return RateLimiter(self._client.resource(name, "rate_limiter", config=config))
@@ -446,11 +557,17 @@ class Cluster:
         attempts: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]:
-        """Return the queue of that name; items of `type`, written by `codec`.
+        """Return the named work queue.
 
-        `size`: so many items at most, 100,000 by default. `attempts`: one that was delivered so
-        often and never done is dead, after 10 by default; 0: it is tried for ever. `retry_delay`:
-        where this client fails at an item, it comes again after so long, doubled each time.
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+            size: Maximum number of items. The default is 100,000.
+            attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
+                retries forever.
+            retry_delay: Seconds before an item that this client failed is delivered again. It
+                doubles with each attempt.
         """
         config = Queue.configuration(size, attempts)
         resource = self._client.resource(name, "queue", config=config)
@@ -464,10 +581,18 @@ class Cluster:
         every: Duration | None = None,
         timezone: str = "UTC",
     ) -> Schedule:
-        """Return the schedule of that name: by a `cron` expression, or `every` so many seconds.
+        """Return the named schedule.
 
-        All processes that run it have to say the same; to `describe` it, nothing has to be said.
-        Cron expressions need the package cronsim.
+        All processes that run it must use the same timing. `describe()` needs none.
+
+        Args:
+            name: The resource's name.
+            cron: A cron expression.
+            every: An interval in seconds, as an alternative to `cron`.
+            timezone: The IANA time zone in which `cron` is evaluated.
+
+        Raises:
+            UsageError: Both `cron` and `every` are given, or one is invalid.
         """
         from folkmoot.occurrences import Cron, Every
 
@@ -502,8 +627,13 @@ class Cluster:
         codec: Any = "msgpack",
         **retention: Unpack[TopicRetention],
     ) -> Topic[Any]:
-        """Return the topic of that name; messages of `type`, retained up to `count`, `bytes`,
-        `age`.
+        """Return the named publish/subscribe topic.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+            **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
         """
         config = Topic.configuration(**retention)
         return Topic(self._client.resource(name, "topic", config=config), type, codec=codec)
@@ -515,40 +645,74 @@ class Cluster:
         ttl: Duration | None = None,
         label: str = "",
     ) -> Locks:
-        """Hold several locks around a body, all or none: `async with cluster.locks("a", "b")`.
+        """Hold several locks together: `async with cluster.locks("a", "b") as held`.
 
-        In whatever order they are named, no two clients wait for each other. Entering waits at most
-        for `timeout`; then LockTimeout is raised, and none is held. The body gets the grants by
-        name. `ttl`, `label`: as for a single lock.
+        The requests are queued atomically, so two such calls cannot deadlock, whatever the order of
+        the names.
+
+        Args:
+            *names: The names of the locks.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the locks are revoked, counted from when all are held.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grants, keyed by name.
+
+        Raises:
+            LockTimeout: On entry, the timeout expired. None of the locks is held.
+            LockLost: A lock was lost before the block ended.
+            UsageError: No names, or too many, were given.
         """
         return Locks({name: self.lock(name) for name in names}, timeout, ttl, label)
 
     def transaction(self, *, timeout: Duration | None = None) -> Transaction:
-        """Do operations on any resources, all or none, with nothing in between:
+        """Apply writes to several resources atomically.
 
-            async with cluster.transaction() as t:
-                t.do(stock.set, "apples", 3, if_version=7)
-                sold = t.do(counter.add, 1)
-            print(sold.value)
+        ```python
+        async with cluster.transaction() as t:
+            t.do(stock.set, "apples", 3, if_version=7)
+            sold = t.do(counter.add, 1)
+        print(sold.value)
+        ```
 
-        They are sent when the body has ended, and not if that raises. Leaving raises what the one
-        raises that was refused, and then none was done.
+        The operations are sent when the block ends, unless it raises.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            An async context manager that yields the transaction.
+
+        Raises:
+            CommandError: On exit, the error of the operation that was rejected. None of the
+                operations is applied.
         """
         return Transaction(self._client, timeout)
 
     async def wait_any(
         self, *what: Proxy | Callable[..., Awaitable[Any]], timeout: Duration | None = None
     ) -> tuple[int, Any]:
-        """Wait for the first of several things: return its position, and what it gives.
+        """Wait for the first of several events.
 
-            position, held = await cluster.wait_any(lock_a, lock_b, stop.wait, timeout=5)
+        ```python
+        position, held = await cluster.wait_any(lock_a, lock_b, stop.wait, timeout=5)
+        ```
 
-        The cluster decides which is first, so no other lock is taken, and no other job delivered.
-        If several are free, it is the one that is named first. Locks, semaphores, elections, queues
-        and latches stand for their usual wait; else give the method, with `functools.partial` where
-        it takes arguments: `partial(counter.wait_for, at_least=3)`. A grant is to be entered, or
-        released, as always. Raises OperationTimeout where none has come in time, and LimitExceeded
-        where 1,000 calls are waiting already.
+        The cluster selects one winner, so no other lock is acquired and no other item is delivered.
+        If several are ready, the earliest argument wins.
+
+        Args:
+            *what: Locks, semaphores, elections, queues, latches or waiting methods. Bind arguments
+                with `partial(counter.wait_for, at_least=3)`.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The winner's position and its result. You must enter or release a returned grant.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            LimitExceeded: 1,000 calls are already waiting.
         """
         from folkmoot.wait_any import wait_any
 
@@ -565,11 +729,18 @@ class Cluster:
     def exclusive(
         self, name: str, *, timeout: Duration | None = None, skip: bool = False
     ) -> Callable[[Callable[P, Awaitable[Any]]], Callable[P, Awaitable[Any]]]:
-        """Let a function run once at a time, in all processes: `@cluster.exclusive("nightly")`.
+        """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        It runs under the lock of that name, and is cancelled when that is lost. Other calls wait,
-        at most for `timeout`, or are passed over with `skip`, and return None. So the function may
-        run many times, one after the other; docs/recipes.md has jobs that are done once.
+        Calls run one at a time across all processes. If the lock is lost, the function is
+        cancelled. To run a job only once per occurrence, use `schedule()`.
+
+        Args:
+            name: The lock's name.
+            timeout: Seconds that each call waits for the lock before raising `LockTimeout`.
+            skip: If the lock is held, return `None` without calling the function.
+
+        Returns:
+            The decorator.
         """
         lock = self.lock(name)
 
@@ -595,10 +766,20 @@ class Cluster:
     def resource(
         self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None
     ) -> ResourceHandle:
-        """Return a resource of a type of your own: issue commands and ask queries by the
-        machine's methods, as in `stock.command(Stock.take, 3)`.
+        """Return a handle to a resource backed by a custom state machine.
 
-        The servers must know the type: `open(machines=...)` or `Node(machines=...)`.
+        Register the machine with the servers through `open(machines=...)` or `Node(machines=...)`.
+
+        Args:
+            machine: The state machine's class.
+            name: The resource's name.
+            config: The configuration passed to the machine when the resource is created.
+
+        Returns:
+            A handle for calls such as `stock.command(Stock.take, 3)`.
+
+        Raises:
+            UsageError: `machine` is not a state machine class.
         """
         if not hasattr(machine, "type_name"):
             raise UsageError(f"resource({machine!r}, ...): give the class of its machine first")
@@ -610,42 +791,60 @@ class Cluster:
 
     @property
     def state(self) -> ConnectionState:
-        """What is known of the session."""
+        """The current state of the connection and session."""
         return self._client.state
 
     @property
     def client(self) -> Client:
-        """The client underneath, for proxies of your own."""
+        """The underlying client, for use by custom proxies."""
         return self._client
 
     def states(self) -> StateChanges:
-        """Observe the session, from entering on: `async with cluster.states() as changes`."""
+        """Watch the connection state: `async with cluster.states() as changes`.
+
+        Returns:
+            An async context manager and iterator of `StateChange` events.
+        """
         return self._client.states()
 
     def stats(self) -> ClientStats:
-        """Return this client's figures: what it has issued, what waits, what it holds."""
+        """Return this client's request counts, pending operations and grants."""
         return stats_of(self._client)
 
     async def wait_ready(self, timeout: Duration | None = None) -> None:
-        """Wait until there is a session. Raises OperationTimeout naming addresses and causes."""
+        """Wait until the client has a session.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired. The message lists each address and why it failed.
+        """
         await self._client.wait_ready(timeout)
 
     @property
     def is_embedded(self) -> bool:
-        """Whether its only server is in this process."""
+        """Whether the cluster's only server runs in this process."""
         return self._addresses is None
 
     def again(self) -> Cluster:
-        """Return another one, described alike and not entered: for another process, say."""
+        """Return a new, unstarted `Cluster` with the same addresses and settings."""
         config = self._client.config
         return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
 
     # the directory, and the servers
 
     async def resources(self, *, prefix: str = "", timeout: Duration | None = None) -> Resources:
-        """List the resources whose names begin with `prefix`, in order of name.
+        """List resources in name order.
 
-        Each page is read at its own moment: what is made or deleted meanwhile may be missed.
+        The list is read in pages, so it can miss concurrent creations and deletions.
+
+        Args:
+            prefix: List only names that start with this string.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            One `ResourceInfo` for each resource.
         """
         from folkmoot.core.state.resource_directory import Directory
 
@@ -660,11 +859,17 @@ class Cluster:
             after = rows[-1][0]
 
     async def delete(self, name: str, *, timeout: Duration | None = None) -> bool:
-        """Delete a resource and all that is in it, for all clients; tell whether there was one.
+        """Delete a resource and its contents for all clients.
 
-        Who uses it hears of it, and is answered with ResourceDeleted. A lock or an election that is
-        held protects nothing from then on: another client may get it before the old holder hears of
-        that.
+        Clients that use it get `ResourceDeleted`. Deleting a held lock or election ends mutual
+        exclusion: another client can acquire it before the old holder is notified.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the resource existed.
         """
         from folkmoot.core.state.resource_directory import Directory
 
@@ -683,15 +888,23 @@ class Cluster:
         return True
 
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
-        """Leave all locks, semaphores and leaderships to the process that takes this one's place:
+        """Reserve this client's locks, permits and leaderships for a replacement process.
 
-            async with cluster.hand_over() as offer:
-                await path.write_text(offer)       # for `take_over`
+        ```python
+        async with cluster.hand_over() as offer:
+            await path.write_text(offer)  # for take_over()
+        ```
 
-        Entering ends the code that they guard, and waits for that, at most for `timeout`. Leaving
-        closes this cluster object; its tasks get LockLost with the cause "handed over", or
-        ClosedError. Nobody else is granted anything, until `within` so many seconds nobody has
-        taken it over. Where the body raises, all is given back.
+        Entering stops the guarded blocks and waits for them to exit. Leaving closes this cluster
+        object. Its users get `GrantLost` with the cause `"handed over"`, or `ClosedError`. If the
+        block raises, the grants are released instead.
+
+        Args:
+            within: Seconds for which the grants stay reserved for `take_over()`.
+            timeout: Seconds to wait for the guarded blocks to exit.
+
+        Returns:
+            An async context manager that yields the offer, a string.
         """
         from folkmoot.hand_over import HandOver
 
@@ -700,27 +913,42 @@ class Cluster:
     async def take_over(
         self, offer: str, *, within: Duration = 10, timeout: Duration | None = None
     ) -> Names:
-        """Take what another process has left by `hand_over`; return the names.
+        """Claim the grants that another process reserved with `hand_over()`.
 
-        Ask for them as always, `async with cluster.lock(name)`: this client has them at once, under
-        new tokens; so has a task that waits for one already. What no task has asked for `within` so
-        many seconds is free. Returns nothing where nothing is left: it was taken over before, or
-        its time is over.
+        Then acquire each one as usual. It is granted immediately with a new fencing token,
+        including to a caller that is already waiting.
+
+        Args:
+            offer: The string that `hand_over()` yielded.
+            within: Seconds after which grants that you have not acquired are released.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The names of the resources. Empty if the offer has expired or was already used.
         """
         from folkmoot.hand_over import take_over
 
         return await take_over(self._client, offer, within, timeout)
 
     async def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:
-        """Return the connected server's view of the cluster. Needs no leader."""
+        """Return the connected server's view of the cluster. Works without a leader.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         return await self._ask("status", timeout=timeout)
 
     async def explain(self, name: str, *, timeout: Duration | None = None) -> Explanation:
-        """Tell what has happened lately to the resource `name`: who got a lock, and why he lost it.
+        """Report a resource's recent events, such as who acquired a lock and why it was lost.
 
-            print(await cluster.explain("invoice/4711"))
+        The connected server responds from its own bounded journal, even without a leader.
 
-        The connected server answers, as far as it remembers; it needs no leader.
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            An `Explanation`, which prints as a readable report.
         """
         from folkmoot.explanation import explanation
 

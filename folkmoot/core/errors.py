@@ -29,11 +29,12 @@ Applied = Literal["no", "maybe", "yes"]
 
 
 class FolkmootError(Exception):
-    """Base of every error that the package raises on purpose."""
+    """Base class of all Folkmoot errors."""
 
     code: str = "error"
+    """A stable identifier for the kind of error."""
     applied: Applied = "no"
-    """Whether the operation has changed anything. Its class says it, but for `partly_done`."""
+    """Whether the operation took effect: `"no"` (safe to retry), `"maybe"` or `"yes"`."""
     hint: ClassVar[str] = ""
 
     def __str__(self) -> str:
@@ -42,41 +43,43 @@ class FolkmootError(Exception):
 
 
 class UsageError(FolkmootError):
-    """The caller misused the library. Nothing was sent."""
+    """The library was called incorrectly. Nothing was sent."""
 
     code = "usage"
 
 
 class ClosedError(UsageError):
-    """The cluster object (or the watch, or the grant) was closed before this call."""
+    """The cluster object, watch or grant is already closed."""
 
     code = "closed"
 
 
 class WouldBlock(FolkmootError):
-    """A `*_nowait` call could not be satisfied at once. Nothing changed."""
+    """A non-blocking call could not succeed immediately. Nothing changed."""
 
     code = "would_block"
     retry_after: float | None = None
-    """So many seconds later it can be, if that is known: a rate limiter says it."""
+    """Seconds until a retry can succeed. Set by rate limiters, otherwise `None`."""
 
 
 class ConfigError(UsageError):
-    """A configuration value is unknown, of the wrong type, out of bounds or contradicts another."""
+    """A setting is unknown, has an invalid value or conflicts with another setting."""
 
     code = "config"
 
 
 class TooLarge(UsageError):
-    """A value, key, name or frame is over its limit. Refused before anything was sent."""
+    """A value, key, name or request exceeds its size limit. Nothing was sent."""
 
     code = "too_large"
 
 
 class CommandError(FolkmootError):
-    """A state machine's deterministic answer: the command was refused, and changed nothing.
+    """A state machine rejected the command. Nothing changed.
 
-    `code` is stable and travels on the wire; `data` is plain msgpack data that goes with it.
+    Args:
+        message: A description of the problem.
+        data: Details for the caller, as plain msgpack data. Available as `error.data`.
     """
 
     code = "command"
@@ -87,65 +90,65 @@ class CommandError(FolkmootError):
 
 
 class BadCommand(CommandError):
-    """The operation is not known to this resource's type, or its arguments are malformed."""
+    """The resource does not support the operation, or its arguments are invalid."""
 
     code = "bad_command"
 
 
 class ResourceTypeError(CommandError):
-    """The name exists with another type. The message names both types."""
+    """The name is already used by a resource of another type."""
 
     code = "resource_type"
     hint = "each name has one type: use it as that type, or take another name"
 
 
 class ResourceDeleted(CommandError):
-    """The resource was deleted (and perhaps made anew: open it by name to use the new one)."""
+    """The resource was deleted. Open it by name again to use a new one."""
 
     code = "resource_deleted"
 
 
 class ResourceBroken(CommandError):
-    """The resource's machine failed, on all servers alike: nothing can be done with it any more.
+    """The resource's state machine failed on all servers, and the resource is unusable.
 
-    The message says at which entry and how. Delete the resource to use its name again.
+    The message gives the log entry and the cause. Delete the resource to reuse its name.
     """
 
     code = "resource_broken"
 
 
 class ConditionFailed(CommandError):
-    """A condition of the command (version, value, absence) did not hold; nothing changed."""
+    """A precondition, such as an expected version, was not met. Nothing changed."""
 
     code = "condition_failed"
 
 
 class NotDone(CommandError):
-    """Another command that was to be done together with this one was refused; nothing changed."""
+    """Another operation in the same transaction was rejected. Nothing changed."""
 
     code = "not_done"
 
 
 class OutOfBounds(CommandError):
-    """The result would leave the resource's bounds; nothing changed."""
+    """A counter value or list index is out of range. Nothing changed."""
 
     code = "out_of_bounds"
 
 
 class Fenced(CommandError):
-    """The write named a grant that has ended; nothing changed."""
+    """The grant passed as `fence=` has ended, so the write was rejected."""
 
     code = "fenced"
 
 
 class LimitExceeded(CommandError):
-    """A replicated limit (resources, waiters, items) or a quota is reached; nothing changed."""
+    """A quota, or a limit on resources, waiters or items, was reached. Nothing changed."""
 
     code = "limit_exceeded"
 
 
 class PermissionDenied(CommandError):
-    """This client lacks the right, or its token is not accepted; nothing changed."""
+    """The client lacks permission, or its token was rejected. Nothing changed."""
 
     code = "permission_denied"
 
@@ -177,15 +180,15 @@ class SequenceGap(CommandError):
 
 
 class BarrierBroken(CommandError):
-    """The barrier was aborted or reset while this waited, or is broken; nothing changed."""
+    """The barrier is broken, or was aborted or reset during the wait."""
 
     code = "barrier_broken"
 
 
 class Deadlock(CommandError):
-    """The grant would never have come: others wait for what this task holds. It is not waited for.
+    """The request was rejected because it would complete a cycle of waiting holders.
 
-    Leave the body of what is held, and begin again.
+    Release what the caller holds, then retry.
     """
 
     code = "deadlock"
@@ -193,31 +196,31 @@ class Deadlock(CommandError):
 
 
 class NotHeld(CommandError):
-    """Release, resign or proclaim by a client that does not hold the grant; nothing changed."""
+    """The operation requires a grant that the caller does not hold. Nothing changed."""
 
     code = "not_held"
 
 
 class Unavailable(FolkmootError):
-    """The cluster could not take the operation. It was certainly not applied; retrying is safe."""
+    """The cluster could not accept the operation. It was not applied and is safe to retry."""
 
     code = "unavailable"
 
 
 class NotLeader(Unavailable):
-    """This server does not lead."""
+    """The server is not the Raft leader."""
 
     code = "not_leader"
 
 
 class NoLeader(Unavailable):
-    """No leader is known: an election is under way or a majority is unreachable."""
+    """There is no known leader: an election is in progress or a quorum is unreachable."""
 
     code = "no_leader"
 
 
 class Overloaded(Unavailable):
-    """A named limit is reached; the message says which. Slow down and try again."""
+    """The capacity limit named in the message was reached. Back off and retry."""
 
     code = "overloaded"
 
@@ -229,22 +232,22 @@ class ConnectionLost(Unavailable):
 
 
 class OutcomeUnknown(FolkmootError):
-    """Sent, and no answer will come: the operation may or may not have been applied."""
+    """The operation was sent but no response arrived. It may or may not have been applied."""
 
     code = "outcome_unknown"
     applied = "maybe"
 
 
 class SessionEnded(FolkmootError):
-    """The session is gone, and everything that it owned with it."""
+    """The session has ended, along with its grants and owned keys."""
 
     code = "session_ended"
 
 
 class SessionExpired(SessionEnded):
-    """The cluster (or the conservative local deadline) ended the session.
+    """The session expired, on the cluster or by the client's own deadline.
 
-    This operation was not applied.
+    The operation was not applied.
     """
 
     code = "session_expired"
@@ -257,12 +260,13 @@ class SessionClosed(SessionEnded):
 
 
 class GrantLost(FolkmootError):
-    """A grant ended before the guarded code did. The guarded code was cancelled.
+    """A grant ended before the block that it guarded. Earlier writes may have been applied.
 
-    `cause` says why ("expired", "closed", "released", "evicted", "handed over", "deleted",
-    "broken"), `index` is
-    the log index that ended the grant where it is known, else 0. Work that the body sent before may
-    have been applied.
+    Args:
+        message: A description of the loss.
+        cause: Why it ended, such as `"expired"`, `"closed"`, `"released"`, `"evicted"`,
+            `"handed over"`, `"deleted"` or `"broken"`. Available as `error.cause`.
+        index: The log index at which it ended, or 0 if unknown. Available as `error.index`.
     """
 
     code = "grant_lost"
@@ -275,31 +279,34 @@ class GrantLost(FolkmootError):
 
 
 class LockLost(GrantLost):
-    """The lock was lost while the body ran."""
+    """The lock was lost before the guarded block ended."""
 
     code = "lock_lost"
 
 
 class SemaphoreLost(GrantLost):
-    """Permits of a semaphore were lost while the body ran."""
+    """Permits were lost while held, or a resize made a waiting request impossible."""
 
     code = "semaphore_lost"
 
 
 class TaskLost(GrantLost):
-    """An item of a queue was lost while the body worked on it: another worker gets it."""
+    """A queue item or scheduled run was lost while it was being processed."""
 
     code = "task_lost"
 
 
 class LeadershipLost(GrantLost):
-    """The leadership was lost while the body ran."""
+    """Leadership was lost, or a waiting candidate was removed."""
 
     code = "leadership_lost"
 
 
 class OperationTimeout(FolkmootError, TimeoutError):
-    """The caller's `timeout=` ran out before the operation was sent; it was not applied."""
+    """The timeout expired and the operation was not applied.
+
+    A write that times out after it was sent raises `OutcomeUnknown` instead.
+    """
 
     code = "timeout"
 
@@ -317,7 +324,7 @@ class SemaphoreTimeout(OperationTimeout):
 
 
 class TaskTimeout(OperationTimeout):
-    """No item of the queue came in time; the wait has been withdrawn."""
+    """No queue item arrived in time; the request has been withdrawn."""
 
     code = "task_timeout"
 
@@ -329,9 +336,9 @@ class ElectionTimeout(OperationTimeout):
 
 
 class RemoteProtocolError(FolkmootError):
-    """The peer's bytes were refused (malformed, too large, unknown version, wrong cluster).
+    """The peer sent invalid data, or has the wrong protocol version or cluster ID.
 
-    The connection closes.
+    The connection is closed.
     """
 
     code = "protocol"
@@ -359,28 +366,27 @@ class StorageError(FolkmootError):
 
 
 class StorageCorrupt(StorageError):
-    """Durable bytes do not verify. The message names file and offset.
+    """Stored data failed verification. Nothing was truncated or repaired.
 
-    Nothing was cut or repaired.
+    The message gives the file and offset.
     """
 
     code = "storage_corrupt"
 
 
 class StorageFull(StorageError):
-    """The disk is full, or disk or memory so nearly that the command was refused; not applied.
+    """A server is out of disk space or memory, or nearly so. The command was not applied.
 
-    A command that is refused leaves everything as it was: the session lives, reads go on, and so do
-    commands that free something. The message names the server and
-    which of the two it is. A server that a full disk stopped
-    has acknowledged nothing that was not durable.
+    After a rejected command, the session, reads and commands that free space continue to work. The
+    message names the server and what it lacks. If a full disk stops a server, everything that it
+    acknowledged is durable.
     """
 
     code = "storage_full"
 
 
 class DirectoryLocked(StorageError):
-    """Another process has this data directory open; the message says which."""
+    """Another process, named in the message, is using the data directory."""
 
     code = "directory_locked"
 

@@ -32,5 +32,5 @@ class Mapped(Proxy, Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return max(self._revision, self._map.revision)

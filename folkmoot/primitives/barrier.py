@@ -65,7 +65,7 @@ BarrierChange = Gathered | Resync[BarrierDescription]
 class Barrier(Waiting):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
-    Create one with `cluster.barrier(name, parties)`. Each waiting task is one party.
+    Create one with `cluster.barrier(name, parties=3)`. Each waiting task is one party.
     """
 
     @staticmethod

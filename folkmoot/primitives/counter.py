@@ -38,7 +38,7 @@ __all__ = [
 
 @attrs.frozen
 class Counted:
-    """The value was changed."""
+    """The counter's value changed."""
 
     value: int
     old: int
@@ -47,7 +47,7 @@ class Counted:
 
 @attrs.frozen
 class Reading:
-    """A value that the counter had, and the index at which it had it."""
+    """A counter value and the revision at which the counter had it."""
 
     value: int
     revision: int
@@ -55,17 +55,17 @@ class Reading:
 
 @attrs.frozen
 class CounterDescription:
-    """A counter's value and configuration, for operators."""
+    """The value, bounds, waiters and watchers of a counter."""
 
     value: int
     low: int
     high: int
     waiting: int
     waiters: tuple[tuple[int, str, int | None, int | None, float], ...]
-    """The first waiters, in order: session, client's name, at least, at most, seconds since."""
+    """`(session ID, client name, at_least, at_most, since)` for the first waiters."""
     watchers: int
     watched_by: tuple[tuple[int, str], ...]
-    """The first watching sessions: id, name of the client."""
+    """`(session ID, client name)` for the first watching sessions."""
 
 
 CounterChange = Counted | Resync[int]
@@ -87,15 +87,7 @@ CounterChange = Counted | Resync[int]
     }
 )
 class Counter(Waiting):
-    """A replicated integer.
-
-    Making one does no I/O. What changes it leaves the revision in `revision`. An operation that is
-    cancelled, or runs out of time, may have been sent and applied all the same; nothing is ever
-    applied twice.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
-    """
+    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
 
     _waits_by = ("wait_for",)
 
@@ -113,29 +105,63 @@ class Counter(Waiting):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._revision
 
     async def get(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the value."""
+        """Return the current value.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         value, _ = await self._read(CounterMachine.get, **options)
         return value
 
     async def add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add `n`, which may be negative, and return the new value.
+        """Add to the counter atomically.
 
-        Raises OutOfBounds (not applied) where that would leave the bounds.
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
         """
         value, revision = await self._write(CounterMachine.add, integer(n, "n"), **options)
         self._revision = max(self._revision, revision)
         return value
 
     async def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Do as `add` does, and return the value before."""
+        """Add to the counter atomically.
+
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
         return await self.add(n, **options) - n
 
     async def set(self, value: int, **options: Unpack[WriteOptions]) -> int:
-        """Set the value; return the revision. Raises OutOfBounds (not applied)."""
+        """Set the value.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
         revision = await self._write(CounterMachine.set, integer(value, "value"), **options)
         self._revision = max(self._revision, revision)
         return revision
@@ -143,9 +169,18 @@ class Counter(Waiting):
     async def compare_and_set(
         self, expected: int, value: int, **options: Unpack[WriteOptions]
     ) -> bool:
-        """Set the value if it is `expected`; say whether it was.
+        """Set the value only if it currently equals `expected`.
 
-        Raises OutOfBounds (not applied).
+        Args:
+            expected: The value to compare with.
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was set.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
         """
         args = integer(expected, "expected"), integer(value, "value")
         revision = await self._write(CounterMachine.compare_and_set, *args, **options)
@@ -159,11 +194,23 @@ class Counter(Waiting):
         at_most: int | None = None,
         timeout: Duration | None = None,
     ) -> Reading:
-        """Wait for a value in this range; return it, and the revision at which it was reached.
+        """Wait until the value is within a range.
 
-        Cancelled, or out of time, it withdraws; then OperationTimeout is raised. It goes on through
-        the loss of a session: then a value that came and went between may be missed. Raises
-        OutOfBounds where the counter can never have such a value.
+        The servers check every change, so even a brief match counts. The wait continues after
+        session expiry, but can miss a match between the two sessions.
+
+        Args:
+            at_least: The inclusive lower bound.
+            at_most: The inclusive upper bound.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value and its revision.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            OutOfBounds: The counter can never have such a value.
+            UsageError: Neither bound was given.
         """
         if at_least is None and at_most is None:
             raise UsageError(f"{self!r}: wait for what? Give at_least= or at_most=")
@@ -176,17 +223,26 @@ class Counter(Waiting):
         return Reading(*found)
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[CounterChange]:
-        """Return a watch of the value, to be entered with `async with`.
+        """Watch the value. Iteration raises `ResourceDeleted` if the counter is deleted.
 
-        It yields Counted and, where changes were missed, Resync with the value as its snapshot.
-        With `initial`, a Resync comes first. A reader that is more than `buffer` changes behind
-        gets a Resync in their place. Once the counter is deleted it raises ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Counted` events. A `Resync` replaces missed
+            events; its snapshot is the current value.
         """
         changes = {"changed": lambda payload, revision: Counted(payload[0], payload[1], revision)}
         return self._watch(CounterMachine.get, changes, initial=initial, buffer=buffer)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
-        """Return what an operator wants to know."""
+        """Return the counter's value, bounds, waiters and watchers.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(CounterMachine.describe, **options)
         return CounterDescription(
             value=found["value"],

@@ -27,15 +27,21 @@ if TYPE_CHECKING:
     }
 )
 class CounterMap(Map[int]):
-    """A map from str to int, in which any number of clients count."""
+    """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, int)
 
     async def add(self, key: str, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add `n`, which may be negative, to a key, or to 0; return the new value.
+        """Add to a counter atomically, keeping its TTL. Watchers receive `Changed`.
 
-        Watches hear Changed. The time to live stays as it is.
+        Args:
+            key: The counter's key. A missing counter starts at 0.
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
         """
         args = self._key(key), integer(n, "n")
         value, revision = await self._write(CounterMapMachine.add, *args, **options)

@@ -78,9 +78,9 @@ DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
 class DoubleBarrier(Waiting):
     """A barrier that makes a fixed number of parties start and finish together.
 
-    Create one with `cluster.double_barrier(name, parties)` and use `async with barrier`. Each task
-    is one party. A party whose block raises, or whose session ends, leaves without waiting for the
-    others.
+    Create one with `cluster.double_barrier(name, parties=3)` and use `async with barrier`. Each
+    task is one party. A party whose block raises, or whose session ends, leaves without waiting for
+    the others.
     """
 
     _abandon = DoubleBarrierMachine.abandon

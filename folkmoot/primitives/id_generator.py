@@ -23,13 +23,11 @@ if TYPE_CHECKING:
 
 @instead({"with": "await ids.next()", "await": "await ids.next()", "for": "await ids.next()"})
 class IdGenerator(Proxy):
-    """Numbers, each given out once, to one task in one process. They skip ahead after a restore.
+    """A generator of integer IDs that are unique across all clients.
 
-    Making one does no I/O. With a block of 100, say, only every hundredth id asks the cluster; what
-    is left of a block when the process ends is lost. Ids of one object rise: keep it.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError, and, when the
-    session is lost, SessionExpired or OutcomeUnknown (some ids may be lost).
+    Create one with `cluster.id_generator(name)` and keep the object: it caches a block of IDs and
+    returns them in increasing order. Unused blocks, failed requests and restores from backup leave
+    gaps.
     """
 
     def __init__(self, resource: ResourceHandle, *, block: int = 1) -> None:
@@ -40,7 +38,14 @@ class IdGenerator(Proxy):
         self._fetching = anyio.Lock()
 
     async def next(self, **options: Unpack[WriteOptions]) -> int:
-        """Return an id."""
+        """Return the next ID, reserving a new block if necessary.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            UsageError: It was called in a transaction.
+        """
         self._client.check_alone(f"next() of {self!r}")
         if not self._left:
             await self._fetch(options)
@@ -60,12 +65,27 @@ class IdGenerator(Proxy):
             self._fetching.release()
 
     async def block(self, size: int, **options: Unpack[WriteOptions]) -> range:
-        """Return so many ids at once, which follow one another."""
+        """Reserve consecutive IDs.
+
+        Args:
+            size: Number of IDs.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The range of reserved IDs.
+
+        Raises:
+            UsageError: `size` is below 1 or above the maximum block size.
+        """
         if integer(size, "size", 1) > BLOCK_MAX:
             raise UsageError(f"block({size}): {BLOCK_MAX} ids at most, or they run out")
         last = await self._counter.add(size, **options)
         return range(last - size + 1, last + 1)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know: the `value` is the last id that was given out."""
+        """Return a `CounterDescription` whose `value` is the last reserved ID.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._counter.describe(**options)

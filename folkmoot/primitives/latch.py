@@ -56,7 +56,7 @@ LatchChange = CountedDown | Resync[LatchDescription]
 class Latch(Waiting):
     """A countdown latch that releases its waiters when the count reaches 0.
 
-    Create one with `cluster.latch(name, count)`. Only one client needs to supply the count, and
+    Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and
     others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
     opens it and `reset(1)` closes it.
     """

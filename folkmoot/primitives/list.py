@@ -50,7 +50,7 @@ class Replaced(Generic[V]):
 
 @attrs.frozen
 class Removed(Generic[V]):
-    """A value was removed; those behind it have moved up."""
+    """A value was removed, and later values shifted down by one index."""
 
     at: int
     old: V
@@ -59,7 +59,7 @@ class Removed(Generic[V]):
 
 @attrs.frozen
 class ListDescription:
-    """A list, for operators."""
+    """The size of a list."""
 
     size: int
 
@@ -79,11 +79,10 @@ ListChange = Inserted[V] | Replaced[V] | Removed[V] | Resync[list[V]]
     }
 )
 class List(Proxy, Generic[V]):
-    """A list, in all processes that use its name.
+    """A small distributed list of up to 10,000 values and 1 MiB.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.list(name)`. An index refers to the list at the moment the operation is
+    applied, so concurrent writers should identify items by value.
     """
 
     def __init__(
@@ -102,33 +101,94 @@ class List(Proxy, Generic[V]):
         )
 
     async def append(self, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Add a value at the end; return the length."""
+        """Add a value to the end of the list.
+
+        Args:
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         return await self.extend([value], **options)
 
     async def extend(self, values: Iterable[V], **options: Unpack[WriteOptions]) -> int:
-        """Add values at the end, all or none; return the length."""
+        """Add several values to the end of the list atomically.
+
+        Args:
+            values: The values to add.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         data = [self._values.encode("", value) for value in values]
         return await self._write(ListMachine.insert, None, data, **options)
 
     async def insert(self, at: int, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Insert a value before a position; return the length."""
+        """Insert a value before an index.
+
+        Args:
+            at: The index. Negative values count from the end.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         data = [self._values.encode("", value)]
         return await self._write(ListMachine.insert, integer(at, "at"), data, **options)
 
     async def set(self, at: int, value: V, **options: Unpack[WriteOptions]) -> None:
-        """Set the value at a position. Raises OutOfBounds (not applied)."""
+        """Replace the value at an index.
+
+        Args:
+            at: The index. Negative values count from the end.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            OutOfBounds: The index is out of range.
+        """
         data = self._values.encode("", value)
         await self._write(ListMachine.set, integer(at, "at"), data, **options)
 
     async def pop(self, at: int = -1, **options: Unpack[WriteOptions]) -> V:
-        """Remove the value at a position, the last by default; return it. Raises OutOfBounds."""
+        """Remove the value at an index, by default the last.
+
+        Args:
+            at: The index. Negative values count from the end.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The removed value.
+
+        Raises:
+            OutOfBounds: The index is out of range.
+        """
         data = await self._write(ListMachine.pop, integer(at, "at"), **options)
         return self._values.decode("", data)
 
     async def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove the value that `index` finds; say whether there was one.
+        """Remove the occurrence of a value that `index()` finds.
 
-        In a transaction only one that is stored as the same bytes is found.
+        In a transaction, only a value with identical encoded bytes matches.
+
+        Args:
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether a value was removed.
         """
         data, left = self._values.encode("", value), Budget(options.get("timeout"))
         while not await self._write(ListMachine.remove, data, **options):
@@ -139,11 +199,20 @@ class List(Proxy, Generic[V]):
         return True
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove all values."""
+        """Remove all values.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._write(ListMachine.clear, **options)
 
     async def get(self, at: int, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value at a position; None where there is none."""
+        """Return the value at an index, or `None` if the index is out of range.
+
+        Args:
+            at: The index. Negative values count from the end.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         if integer(at, "at") < 0:
             found = await self.all(**options)
             return found[at] if -at <= len(found) else None
@@ -151,15 +220,26 @@ class List(Proxy, Generic[V]):
         return self._values.decode("", values[0]) if values else None
 
     async def all(self, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return all values, at one revision."""
+        """Return all values as of a single revision.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         (found, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
         return [self._values.decode_among("", data) for data in found]
 
     async def index(self, value: V, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the first position of a value, or None where it is not there.
+        """Find a value.
 
-        A dict or a class may be stored in another form: with its keys in another order, or by
-        another version. Where the same form is not there, all values are read to look for those.
+        If no item has identical encoded bytes, the client reads the whole list to look for an
+        equivalent encoding, such as a dict with its keys in another order.
+
+        Args:
+            value: The value.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The index of the first match, or `None`.
         """
         data, left = self._values.encode("", value), Budget(options.get("timeout"))
         position, _ = await self._read(ListMachine.index, data, **options)
@@ -180,19 +260,33 @@ class List(Proxy, Generic[V]):
         return next(((at, one) for at, one in enumerate(stored) if essence(one) == wanted), None)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ListDescription:
-        """Return what an operator wants to know."""
+        """Return a description with the list's size.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return ListDescription(await self.size(**options))
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of values."""
+        """Return the number of values.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         (_, length), _ = await self._read(ListMachine.slice, 0, 0, **options)
         return length
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[ListChange[V]]:
-        """Return a watch of the list, to be entered with `async with`.
+        """Watch the list.
 
-        It yields Inserted, Replaced, Removed and, after `clear` and where changes were missed,
-        Resync with all values. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Inserted`, `Replaced` and `Removed` events. A
+            `Resync` with the whole list follows `clear()` and replaces missed events.
         """
         read = self._values.decode_among
         changes: dict[str, Callable[[Any, int], ListChange[V]]] = {

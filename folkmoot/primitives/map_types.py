@@ -17,18 +17,18 @@ V = TypeVar("V")
 
 @attrs.frozen
 class Entry(Generic[V]):
-    """A key's value, and what else is known of it."""
+    """A value with its version and TTL."""
 
     value: V
     version: int
-    """The revision that set it."""
+    """The revision at which the value was last set."""
     ttl: float | None
-    """Seconds of log time that it has left to live, as of the read; None: it does not expire."""
+    """Remaining TTL in seconds of log time, or `None` if the value does not expire."""
 
 
 @attrs.frozen
 class MapSnapshot(Generic[V]):
-    """A range of a map at one revision, in the order of its keys."""
+    """A range of a map at a single revision, in key order."""
 
     items: dict[str, V]
     revision: int
@@ -36,36 +36,36 @@ class MapSnapshot(Generic[V]):
 
 @attrs.frozen
 class MapDescription:
-    """A map's size and configuration, for operators."""
+    """The size and watchers of a map."""
 
     size: int
     expiring: int
-    """Keys that have a time to live."""
+    """Number of keys with a TTL."""
     watchers: int
     watched_by: tuple[tuple[int, str, int], ...]
-    """Of the first watching sessions: id, name of the client, number of its filters."""
+    """`(session ID, client name, number of filters)` for the first watching sessions."""
 
 
 @attrs.frozen
 class Changed(Generic[V]):
-    """A key was set, be it to another value or to the same."""
+    """A key was set, possibly to the value that it already had."""
 
     key: str
     value: V
     old: V | None
-    """What it was before; None where the key was absent."""
+    """The previous value, or `None` if the key is new."""
     revision: int
-    """The index of the entry that set it, which is the key's version now."""
+    """The revision of the change, which is also the key's new version."""
 
 
 @attrs.frozen
 class Deleted(Generic[V]):
-    """A key is gone."""
+    """A key was deleted."""
 
     key: str
     old: V
     reason: Literal["removed", "expired", "left"]
-    """By delete, pop or clear; because its time to live was over; or with its owner's session."""
+    """`"removed"` by a client, `"expired"` by its TTL, or `"left"` with its owner's session."""
     revision: int
 
 

@@ -32,14 +32,14 @@ _BETWEEN = "\0"
     }
 )
 class MultiMap(Mapped[V], Generic[V]):
-    """A map from str to any number of V.
+    """A map from string keys to sets of values.
 
-    Making one does no I/O. The values of a key come in an order that is the same for all, and means
-    nothing. A value is found by a digest of its fields that are not at their default: a class may
-    gain fields with a constant or empty default. After any other change older values are not found.
+    Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
+    same for all clients.
 
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
+    A value is identified by a digest of its non-default fields. You can add fields with constant or
+    empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
+    older values.
     """
 
     async def put(
@@ -51,65 +51,129 @@ class MultiMap(Mapped[V], Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Add a value to a key, for `ttl` or for ever; say whether it is new.
+        """Add a value to a key. An existing pair keeps its TTL and owner.
 
-        With `owned`, it is removed when this client's session ends.
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            owned: Remove the new pair when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair is new.
         """
         pair = self._pair(key, value)
         return await self._map.create(pair, value, ttl=ttl, owned=owned, **options) is not None
 
     async def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove a value from a key; say whether it was there."""
+        """Remove one value from a key.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair existed.
+        """
         return await self._map.delete(self._pair(key, value), **options) is not None
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
-        """Remove all values of a key; return how many.
+        """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
 
-        More than 1000 go in several entries: see `Map.delete_prefix`.
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of values removed.
         """
         return await self._map.delete_prefix(_checked(key) + _BETWEEN, **options)
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove everything."""
+        """Remove all keys and values.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._map.clear(**options)
 
     async def get(self, key: str, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return the values of a key."""
+        """Return a key's values, or an empty list if it has none.
+
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.values(prefix=_checked(key) + _BETWEEN, **options)
 
     async def contains(self, key: str, value: V, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether a key has a value."""
+        """Return whether a key has the given value.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.contains(self._pair(key, value), **options)
 
     async def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys with `prefix` that have a value, in order."""
+        """Return the sorted keys that have at least one value.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         pairs = await self._map.keys(prefix=prefix, **options)
         return list(dict.fromkeys(pair.partition(_BETWEEN)[0] for pair in pairs))
 
     async def items(
         self, *, prefix: str = "", **options: Unpack[ReadOptions]
     ) -> dict[str, list[V]]:
-        """Return the keys with `prefix`, each with its values, at one revision."""
+        """Return each key's list of values, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found: dict[str, list[V]] = {}
         for pair, value in await self._map.items(prefix=prefix, **options):
             found.setdefault(pair.partition(_BETWEEN)[0], []).append(value)
         return found
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of values of all keys."""
+        """Return the total number of key-value pairs.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.size(**options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.describe(**options)
 
     def watch(
         self, *, key: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[V]]:
-        """Return a watch of all keys, or of one, to be entered with `async with`.
+        """Watch values being added and removed.
 
-        It yields Changed for a value that was added, and Deleted: their `key` is the key, "\\0" and
-        a digest of the value. Where some were missed, it yields Resync, with a dict by such keys.
+        Each event's `key` consists of the key, a NUL character and the value's digest.
+
+        Args:
+            key: The key to watch. `None` watches all keys.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
+            replaces missed events; its snapshot is a dict with keys of that form.
         """
         prefix = None if key is None else _checked(key) + _BETWEEN
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)

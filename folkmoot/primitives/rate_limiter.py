@@ -73,12 +73,7 @@ class _Acquiring(Call[Any]):
     }
 )
 class RateLimiter(Proxy):
-    """Permits that come at a rate, for all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`."""
 
     @staticmethod
     def configuration(rate: int, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
@@ -94,21 +89,33 @@ class RateLimiter(Proxy):
         return config
 
     async def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
-        """Wait until so many may pass, at most for `timeout`.
+        """Reserve permits and wait until they are available.
 
-        The place in the line is taken at once. Raises OperationTimeout (nothing was used) where it
-        would take longer, and LimitExceeded for more than the burst. Cancelled, it gives back what
-        it has not used, if nobody has come behind it.
+        Cancelling the call refunds the permits, unless a later request is queued behind it.
+
+        Args:
+            count: Number of permits.
+            timeout: The longest acceptable wait, in seconds. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
+                permit is used.
+            LimitExceeded: `count` exceeds the burst size.
         """
         wait_s = await self._acquire(count, timeout)
         if wait_s:
             raise OperationTimeout(f"{self!r} lets {count} pass in {wait_s:g} s, after the timeout")
 
     async def acquire_nowait(self, count: int = 1) -> None:
-        """Pass if so many may do so now.
+        """Take permits only if they are available now.
 
-        Raises WouldBlock (nothing was used) where not, whose `retry_after` says in how many seconds
-        they could; and Unavailable where no server has said so, after `connect_timeout_s`.
+        Args:
+            count: Number of permits.
+
+        Raises:
+            WouldBlock: The permits are not available. Its `retry_after` is the wait in seconds.
+            LimitExceeded: `count` exceeds the burst size.
+            Unavailable: No server responded within `connect_timeout_s`.
         """
         try:
             wait_s = await self._acquire(count, 0)
@@ -141,6 +148,10 @@ class RateLimiter(Proxy):
         return 0.0
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return how many may pass now."""
+        """Return the limiter's state, including the number of permits available now.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(RateLimiterMachine.describe, **options)
         return found

@@ -37,7 +37,7 @@ def _token(answer: Any) -> int:
 class Semaphore(Entered, Shared):
     """A fair distributed semaphore with a fencing token for each grant.
 
-    Create one with `cluster.semaphore(name, permits)`. Requests are served in FIFO order, so a
+    Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
     large waiting request blocks later, smaller ones. A task can hold several grants. If it waits
     for permits that it holds under `async with`, it gets `Deadlock`.
     """

@@ -32,12 +32,7 @@ if TYPE_CHECKING:
     }
 )
 class Set(Mapped[bytes]):
-    """A set of texts, in all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, bytes, codec="bytes")
@@ -50,18 +45,32 @@ class Set(Mapped[bytes]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Add an element, for `ttl` or for ever; say whether it is new.
+        """Add an element. An existing element keeps its TTL and owner.
 
-        With `owned`, it is removed when this client's session ends.
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            owned: Remove the new element when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is new.
         """
         found = await self._map.create(element, b"", ttl=ttl, owned=owned, **options)
         return found is not None
 
     async def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
-        """Add all of these in one entry, all or none.
+        """Add several elements atomically.
 
-        One that is there keeps its time to live; watches hear Changed for it, too. Raises
-        BadCommand (not applied) where a session owns one of them: use `add` for those.
+        Existing elements keep their TTLs. Watchers receive `Changed` for those too.
+
+        Args:
+            elements: The elements to add.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            BadCommand: A session owns one of the elements. Use `add()` for it.
+            TooLarge: The elements do not fit in one request.
         """
         if isinstance(elements, str):
             raise UsageError(f"add_many({elements!r}): give a list of texts, or use add()")
@@ -69,19 +78,40 @@ class Set(Mapped[bytes]):
         await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
 
     async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
-        """Remove an element; say whether it was there."""
+        """Remove an element if it is present.
+
+        Args:
+            element: The element.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was present.
+        """
         return await self._map.delete(element, **options) is not None
 
     async def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove all elements."""
+        """Remove all elements.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         await self._map.clear(**options)
 
     async def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether an element is there."""
+        """Return whether an element is present.
+
+        Args:
+            element: The element.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.contains(element, **options)
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of elements."""
+        """Return the number of elements.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.size(**options)
 
     async def elements(
@@ -93,20 +123,38 @@ class Set(Mapped[bytes]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> list[str]:
-        """Return the elements with `prefix`, from `start` on and below `stop`, in order."""
+        """Return elements in sorted order, as of a single revision.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            start: The inclusive lower bound.
+            stop: The exclusive upper bound.
+            limit: Maximum number of elements.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.keys(prefix=prefix, start=start, stop=stop, limit=limit, **options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.describe(**options)
 
     def watch(
         self, *, prefix: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[bytes]]:
-        """Return a watch of the elements, or of those with a prefix, for `async with`.
+        """Watch elements being added and removed.
 
-        It yields Changed for one that was added, and Deleted: the element is their `key`. Where
-        some were missed, it yields Resync, whose snapshot has the elements as keys. With `initial`,
-        a Resync comes first.
+        Args:
+            prefix: Include only elements that start with this string.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
         """
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)

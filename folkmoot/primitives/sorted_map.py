@@ -20,41 +20,101 @@ V = TypeVar("V")
 
 @instead({"with": "await m.get(key)", "await": "await m.get(key)", "min": "await m.first()"})
 class SortedMap(Map[V], Generic[V]):
-    """A map from str to V that is asked for by the order of its keys.
+    """A `Map` with lookups by key order.
 
-    `keys`, `values`, `items` and `snapshot` take `start=`, `stop=` and `prefix=`, as a map's do.
+    Create one with `cluster.sorted_map(name)`. Keys sort by code point, so pad numbers with zeros.
     """
 
     async def first(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the first key and its value, or None where there is none."""
+        """Find the entry with the smallest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(None, above=True, inclusive=True, **options)
 
     async def last(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the last key and its value, or None where there is none."""
+        """Find the entry with the largest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(None, above=False, inclusive=True, **options)
 
     async def floor(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the greatest key up to this one, and its value."""
+        """Find the entry with the largest key less than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(key, above=False, inclusive=True, **options)
 
     async def ceiling(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the least key from this one on, and its value."""
+        """Find the entry with the smallest key greater than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(key, above=True, inclusive=True, **options)
 
     async def lower(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the greatest key below this one, and its value."""
+        """Find the entry with the largest key less than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(key, above=False, inclusive=False, **options)
 
     async def higher(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the least key above this one, and its value."""
+        """Find the entry with the smallest key greater than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._nearest(key, above=True, inclusive=False, **options)
 
     async def pop_first(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
-        """Remove the first key, and return it with its value. Watches hear Deleted."""
+        """Remove the entry with the smallest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._pop_end(last=False, **options)
 
     async def pop_last(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
-        """Remove the last key, and return it with its value. Watches hear Deleted."""
+        """Remove the entry with the largest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return await self._pop_end(last=True, **options)
 
     async def _nearest(

@@ -43,12 +43,7 @@ V = TypeVar("V")
     }
 )
 class Tree(Mapped[V], Generic[V]):
-    """Values at paths: "/a", and below it "/a/b".
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
 
     async def create(
         self,
@@ -59,14 +54,24 @@ class Tree(Mapped[V], Generic[V]):
         parents: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Make a node; say whether it is new. Watches hear Changed.
+        """Create a node if it does not exist. Watchers receive `Changed`.
 
-        With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
-        applied) where its parent is absent, unless `parents` are to be made as well, with None as
-        their value (`value` where the tree's type has no None); and where its parent is owned.
+        Creating parents is not atomic. If a later step fails, they remain and the error's `applied`
+        is `"maybe"`.
 
-        Each parent is an entry of its own. Those that were made stay if it then fails, and the
-        error's `applied` is "maybe", whatever its class.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            owned: Remove the node when this client's session ends. It cannot have children.
+            parents: Create missing ancestors with the value `None`, or with `value` if the tree's
+                type does not allow `None`.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node was created.
+
+        Raises:
+            ConditionFailed: The parent is missing, or is owned by a session.
         """
         data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
         owner = MINE if owned else NOBODY
@@ -113,9 +118,19 @@ class Tree(Mapped[V], Generic[V]):
     async def set(
         self, path: str, value: V, *, if_version: int | None = None, **options: Unpack[WriteOptions]
     ) -> bool:
-        """Change the value of a node; say whether there is one.
+        """Change the value of an existing node.
 
-        Raises ConditionFailed (not applied) where `if_version` is not its version.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            if_version: Write only if the node has this version.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node exists.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
         if if_version is None:
             return await self._map.replace(_checked(path), value, **options) is not None
@@ -126,9 +141,18 @@ class Tree(Mapped[V], Generic[V]):
     async def delete(
         self, path: str, *, recursive: bool = False, **options: Unpack[WriteOptions]
     ) -> int:
-        """Remove a node, with all below it if `recursive`; return how many nodes went.
+        """Delete a node.
 
-        Raises ConditionFailed (not applied) where it has children and is not to be `recursive`.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            recursive: Also delete its descendants.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of nodes deleted.
+
+        Raises:
+            ConditionFailed: The node has children and `recursive` is false.
         """
         found = await self._write(TreeMachine.cut, _checked(path), recursive, **options)
         revision, count = found or (0, 0)
@@ -136,21 +160,47 @@ class Tree(Mapped[V], Generic[V]):
         return count
 
     async def get(self, path: str, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value of a node, or None where there is none. Raises DecodeError."""
+        """Return a node's value, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return await self._map.get(_checked(path), **options)
 
     async def entry(self, path: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
-        """Return the value of a node with its version, or None where there is none."""
+        """Return a node's value and version, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return await self._map.entry(_checked(path), **options)
 
     async def contains(self, path: str, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether there is a node."""
+        """Return whether a node exists.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.contains(_checked(path), **options)
 
     async def children(self, path: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of a node's children at one revision, in order; the root's for "".
+        """Return the sorted names of a node's children, as of a single revision.
 
-        Raises Overloaded where they are many pages that change too fast.
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         where, left = _checked(path) if path else "", Budget(options.get("timeout"))
         (names, after), _ = await self._read(TreeMachine.children, where, "", **options)
@@ -162,21 +212,37 @@ class Tree(Mapped[V], Generic[V]):
                 return await anext(reading)
 
     async def items(self, path: str = "", **options: Unpack[ReadOptions]) -> list[tuple[str, V]]:
-        """Return all nodes below a path, with their values, at one revision."""
+        """Return `(path, value)` for every descendant of a node, as of a single revision.
+
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         below = (_checked(path) if path else "") + "/"
         return await self._map.items(prefix=below, **options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.describe(**options)
 
     def watch(
         self, path: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[V]]:
-        """Return a watch of all nodes below a path, however deep, to be entered with `async with`.
+        """Watch all descendants of a node.
 
-        It yields Changed and Deleted, whose `key` is the path, and, where changes were missed,
-        Resync with all there is now. With `initial`, a Resync comes first.
+        Args:
+            path: The parent's path. An empty string means the root.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the path. A `Resync` replaces missed events; its snapshot is a dict keyed by path.
         """
         below = (_checked(path) if path else "") + "/"
         return self._map.watch(prefix=below, initial=initial, buffer=buffer)

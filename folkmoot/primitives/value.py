@@ -29,19 +29,28 @@ V = TypeVar("V")
     }
 )
 class Value(Mapped[V], Generic[V]):
-    """One value, in all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
     async def get(self, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value, or None where there is none. Raises DecodeError."""
+        """Return the value, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return await self._map.get("", **options)
 
     async def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
-        """Return the value with its version and time to live, or None where there is none."""
+        """Return the value with its version and TTL, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return await self._map.entry("", **options)
 
     async def set(
@@ -53,10 +62,21 @@ class Value(Mapped[V], Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Set it, for `ttl` or for ever; return the revision, which is its version now.
+        """Set the value.
 
-        With `owned`, it is deleted when this client's session ends. Raises ConditionFailed (not
-        applied) where `if_version` is not its version, 0 being that of none.
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            if_version: Write only if this is the current version. 0 requires the value to be unset.
+            owned: Delete the value when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, which is the new version.
+
+        Raises:
+            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
+                the value.
         """
         return await self._map.set(
             "", value, ttl=ttl, if_version=if_version, owned=owned, **options
@@ -65,17 +85,40 @@ class Value(Mapped[V], Generic[V]):
     async def get_and_set(
         self, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
     ) -> V | None:
-        """Set it, and return what it was before, or None."""
+        """Swap the value atomically.
+
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value, or `None` if it was unset.
+        """
         return await self._map.get_and_set("", value, ttl=ttl, **options)
 
     async def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if there is none; say whether that was so."""
+        """Set the value only if it is unset.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
+        """
         return await self._map.create("", value, **options) is not None
 
     async def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if it is `if_value` now: compare and set. Say whether it was.
+        """Compare and swap the value. See `Map.replace()` for how values are compared.
 
-        What is equal: see `Map.replace`.
+        Args:
+            value: The new value.
+            if_value: The expected current value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
         """
         return await self._map.replace("", value, if_value=if_value, **options) is not None
 
@@ -87,22 +130,52 @@ class Value(Mapped[V], Generic[V]):
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> V | None:
-        """Set it to `function(what it is)`; return the result. See `Map.modify`."""
+        """Update the value with a function, retrying on conflict. See `Map.modify()`.
+
+        Args:
+            function: Takes the current value or `None`, and returns the new value or `DELETE`.
+            attempts: Maximum number of attempts.
+            fence: A grant that must still be held when the write is applied.
+            timeout: Seconds allowed for all attempts. `None` means no limit.
+
+        Returns:
+            The new value, or `None` if it was deleted.
+
+        Raises:
+            ConditionFailed: Every attempt conflicted with another writer.
+        """
         return await self._map.modify("", function, attempts=attempts, fence=fence, timeout=timeout)
 
     async def delete(self, **options: Unpack[WriteOptions]) -> bool:
-        """Delete it; say whether there was one."""
+        """Delete the value.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was set.
+        """
         return await self._map.delete("", **options) is not None
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return await self._map.describe(**options)
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
-        """Return a watch of the value, to be entered with `async with`.
+        """Watch the value.
 
-        It yields Changed and Deleted, whose key is "", and, where changes were missed, Resync: its
-        snapshot is a dict with the value under "", or an empty one. With `initial`, a Resync comes
-        first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events with an empty
+            `key`. A `Resync` replaces missed events; its snapshot is `{"": value}`, or `{}` if the
+            value is unset.
         """
         return self._map.watch(key="", initial=initial, buffer=buffer)

@@ -776,7 +776,7 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
 class Semaphore(Entered[_semaphore.Semaphore]):
     """A fair distributed semaphore with a fencing token for each grant.
 
-    Create one with `cluster.semaphore(name, permits)`. Requests are served in FIFO order, so a
+    Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
     large waiting request blocks later, smaller ones. A thread can hold several grants. If it waits
     for permits that it holds under `with`, it gets `Deadlock`.
     """
@@ -1192,44 +1192,79 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
     }
 )
 class Counter(Proxy[_counter.Counter]):
-    """A replicated integer.
-
-    Making one does no I/O. What changes it leaves the revision in `revision`. An operation that is
-    interrupted by Ctrl-C, or runs out of time, may have been sent and applied all the same; nothing
-    is ever applied twice.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
-    """
+    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
     def get(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the value."""
+        """Return the current value.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.get(**options))
 
     def add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add `n`, which may be negative, and return the new value.
+        """Add to the counter atomically.
 
-        Raises OutOfBounds (not applied) where that would leave the bounds.
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
         """
         return self._run(lambda: self._async.add(n, **options))
 
     def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Do as `add` does, and return the value before."""
+        """Add to the counter atomically.
+
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
         return self._run(lambda: self._async.get_and_add(n, **options))
 
     def set(self, value: int, **options: Unpack[WriteOptions]) -> int:
-        """Set the value; return the revision. Raises OutOfBounds (not applied)."""
+        """Set the value.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
         return self._run(lambda: self._async.set(value, **options))
 
     def compare_and_set(self, expected: int, value: int, **options: Unpack[WriteOptions]) -> bool:
-        """Set the value if it is `expected`; say whether it was.
+        """Set the value only if it currently equals `expected`.
 
-        Raises OutOfBounds (not applied).
+        Args:
+            expected: The value to compare with.
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was set.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
         """
         return self._run(lambda: self._async.compare_and_set(expected, value, **options))
 
@@ -1240,27 +1275,48 @@ class Counter(Proxy[_counter.Counter]):
         at_most: int | None = None,
         timeout: Duration | None = None,
     ) -> Reading:
-        """Wait for a value in this range; return it, and the revision at which it was reached.
+        """Wait until the value is within a range.
 
-        Interrupted by Ctrl-C, or out of time, it withdraws; then OperationTimeout is raised. It
-        goes on through the loss of a session: then a value that came and went between may be
-        missed. Raises OutOfBounds where the counter can never have such a value.
+        The servers check every change, so even a brief match counts. The wait continues after
+        session expiry, but can miss a match between the two sessions.
+
+        Args:
+            at_least: The inclusive lower bound.
+            at_most: The inclusive upper bound.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value and its revision.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            OutOfBounds: The counter can never have such a value.
+            UsageError: Neither bound was given.
         """
         return self._run(
             lambda: self._async.wait_for(at_least=at_least, at_most=at_most, timeout=timeout)
         )
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[CounterChange]:
-        """Return a watch of the value, to be entered with `with`.
+        """Watch the value. Iteration raises `ResourceDeleted` if the counter is deleted.
 
-        It yields Counted and, where changes were missed, Resync with the value as its snapshot.
-        With `initial`, a Resync comes first. A reader that is more than `buffer` changes behind
-        gets a Resync in their place. Once the counter is deleted it raises ResourceDeleted.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Counted` events. A `Resync` replaces missed
+            events; its snapshot is the current value.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
-        """Return what an operator wants to know."""
+        """Return the counter's value, bounds, waiters and watchers.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -1268,7 +1324,7 @@ class Counter(Proxy[_counter.Counter]):
 class Latch(Proxy[_latch.Latch]):
     """A countdown latch that releases its waiters when the count reaches 0.
 
-    Create one with `cluster.latch(name, count)`. Only one client needs to supply the count, and
+    Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and
     others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
     opens it and `reset(1)` closes it.
     """
@@ -1357,7 +1413,7 @@ class Latch(Proxy[_latch.Latch]):
 class Barrier(Proxy[_barrier.Barrier]):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
-    Create one with `cluster.barrier(name, parties)`. Each waiting thread is one party.
+    Create one with `cluster.barrier(name, parties=3)`. Each waiting thread is one party.
     """
 
     def wait(self, *, timeout: Duration | None = None) -> int:
@@ -1421,8 +1477,8 @@ class Barrier(Proxy[_barrier.Barrier]):
 class DoubleBarrier(Proxy[_double_barrier.DoubleBarrier]):
     """A barrier that makes a fixed number of parties start and finish together.
 
-    Create one with `cluster.double_barrier(name, parties)` and use `with barrier`. Each thread
-    is one party. A party whose block raises, or whose session ends, leaves without waiting for the
+    Create one with `cluster.double_barrier(name, parties=3)` and use `with barrier`. Each thread is
+    one party. A party whose block raises, or whose session ends, leaves without waiting for the
     others.
     """
 
@@ -1494,16 +1550,22 @@ class DoubleBarrier(Proxy[_double_barrier.DoubleBarrier]):
 
 @instead({"with": "counts.add(key)", "await": "counts.add(key)", "+=": "counts.add(key)"})
 class CounterMap(Map[int]):
-    """A map from str to int, in which any number of clients count."""
+    """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
 
     @property
     def _async(self) -> _counter_map.CounterMap:
         return cast("_counter_map.CounterMap", super()._async)
 
     def add(self, key: str, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add `n`, which may be negative, to a key, or to 0; return the new value.
+        """Add to a counter atomically, keeping its TTL. Watchers receive `Changed`.
 
-        Watches hear Changed. The time to live stays as it is.
+        Args:
+            key: The counter's key. A missing counter starts at 0.
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
         """
         return self._run(lambda: self._async.add(key, n, **options))
 
@@ -1609,31 +1671,51 @@ class Group(Proxy[_group.Group[V]], Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
 @instead({"with": "ids.next()", "await": "ids.next()", "for": "ids.next()"})
 class IdGenerator(Proxy[_id_generator.IdGenerator]):
-    """Numbers, each given out once, to one task in one process. They skip ahead after a restore.
+    """A generator of integer IDs that are unique across all clients.
 
-    Making one does no I/O. With a block of 100, say, only every hundredth id asks the cluster; what
-    is left of a block when the process ends is lost. Ids of one object rise: keep it.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError, and, when the
-    session is lost, SessionExpired or OutcomeUnknown (some ids may be lost).
+    Create one with `cluster.id_generator(name)` and keep the object: it caches a block of IDs and
+    returns them in increasing order. Unused blocks, failed requests and restores from backup leave
+    gaps.
     """
 
     def next(self, **options: Unpack[WriteOptions]) -> int:
-        """Return an id."""
+        """Return the next ID, reserving a new block if necessary.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            UsageError: It was called in a transaction.
+        """
         return self._run(lambda: self._async.next(**options))
 
     def block(self, size: int, **options: Unpack[WriteOptions]) -> range:
-        """Return so many ids at once, which follow one another."""
+        """Reserve consecutive IDs.
+
+        Args:
+            size: Number of IDs.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The range of reserved IDs.
+
+        Raises:
+            UsageError: `size` is below 1 or above the maximum block size.
+        """
         return self._run(lambda: self._async.block(size, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know: the `value` is the last id that was given out."""
+        """Return a `CounterDescription` whose `value` is the last reserved ID.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -1649,73 +1731,167 @@ class IdGenerator(Proxy[_id_generator.IdGenerator]):
     }
 )
 class List(Proxy[_list.List[V]], Generic[V]):
-    """A list, in all processes that use its name.
+    """A small distributed list of up to 10,000 values and 1 MiB.
 
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
+    Create one with `cluster.list(name)`. An index refers to the list at the moment the operation is
+    applied, so concurrent writers should identify items by value.
     """
 
     def append(self, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Add a value at the end; return the length."""
+        """Add a value to the end of the list.
+
+        Args:
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         return self._run(lambda: self._async.append(value, **options))
 
     def extend(self, values: Iterable[V], **options: Unpack[WriteOptions]) -> int:
-        """Add values at the end, all or none; return the length."""
+        """Add several values to the end of the list atomically.
+
+        Args:
+            values: The values to add.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         return self._run(lambda: self._async.extend(values, **options))
 
     def insert(self, at: int, value: V, **options: Unpack[WriteOptions]) -> int:
-        """Insert a value before a position; return the length."""
+        """Insert a value before an index.
+
+        Args:
+            at: The index. Negative values count from the end.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new length.
+
+        Raises:
+            LimitExceeded: The list would exceed its size limit.
+        """
         return self._run(lambda: self._async.insert(at, value, **options))
 
     def set(self, at: int, value: V, **options: Unpack[WriteOptions]) -> None:
-        """Set the value at a position. Raises OutOfBounds (not applied)."""
+        """Replace the value at an index.
+
+        Args:
+            at: The index. Negative values count from the end.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            OutOfBounds: The index is out of range.
+        """
         self._run(lambda: self._async.set(at, value, **options))
 
     def pop(self, at: int = -1, **options: Unpack[WriteOptions]) -> V:
-        """Remove the value at a position, the last by default; return it. Raises OutOfBounds."""
+        """Remove the value at an index, by default the last.
+
+        Args:
+            at: The index. Negative values count from the end.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The removed value.
+
+        Raises:
+            OutOfBounds: The index is out of range.
+        """
         return self._run(lambda: self._async.pop(at, **options))
 
     def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove the value that `index` finds; say whether there was one.
+        """Remove the occurrence of a value that `index()` finds.
 
-        In a transaction only one that is stored as the same bytes is found.
+        In a transaction, only a value with identical encoded bytes matches.
+
+        Args:
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether a value was removed.
         """
         return self._run(lambda: self._async.remove(value, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove all values."""
+        """Remove all values.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.clear(**options))
 
     def get(self, at: int, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value at a position; None where there is none."""
+        """Return the value at an index, or `None` if the index is out of range.
+
+        Args:
+            at: The index. Negative values count from the end.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.get(at, **options))
 
     def all(self, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return all values, at one revision."""
+        """Return all values as of a single revision.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.all(**options))
 
     def index(self, value: V, **options: Unpack[ReadOptions]) -> int | None:
-        """Return the first position of a value, or None where it is not there.
+        """Find a value.
 
-        A dict or a class may be stored in another form: with its keys in another order, or by
-        another version. Where the same form is not there, all values are read to look for those.
+        If no item has identical encoded bytes, the client reads the whole list to look for an
+        equivalent encoding, such as a dict with its keys in another order.
+
+        Args:
+            value: The value.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The index of the first match, or `None`.
         """
         return self._run(lambda: self._async.index(value, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> ListDescription:
-        """Return what an operator wants to know."""
+        """Return a description with the list's size.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of values."""
+        """Return the number of values.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.size(**options))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[ListChange[V]]:
-        """Return a watch of the list, to be entered with `with`.
+        """Watch the list.
 
-        It yields Inserted, Replaced, Removed and, after `clear` and where changes were missed,
-        Resync with all values. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Inserted`, `Replaced` and `Removed` events. A
+            `Resync` with the whole list follows `clear()` and replaces missed events.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
@@ -1731,14 +1907,14 @@ class List(Proxy[_list.List[V]], Generic[V]):
     }
 )
 class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
-    """A map from str to any number of V.
+    """A map from string keys to sets of values.
 
-    Making one does no I/O. The values of a key come in an order that is the same for all, and means
-    nothing. A value is found by a digest of its fields that are not at their default: a class may
-    gain fields with a constant or empty default. After any other change older values are not found.
+    Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
+    same for all clients.
 
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown.
+    A value is identified by a digest of its non-default fields. You can add fields with constant or
+    empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
+    older values.
     """
 
     def put(
@@ -1750,58 +1926,122 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Add a value to a key, for `ttl` or for ever; say whether it is new.
+        """Add a value to a key. An existing pair keeps its TTL and owner.
 
-        With `owned`, it is removed when this client's session ends.
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            owned: Remove the new pair when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair is new.
         """
         return self._run(lambda: self._async.put(key, value, ttl=ttl, owned=owned, **options))
 
     def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Remove a value from a key; say whether it was there."""
+        """Remove one value from a key.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair existed.
+        """
         return self._run(lambda: self._async.remove(key, value, **options))
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
-        """Remove all values of a key; return how many.
+        """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
 
-        More than 1000 go in several entries: see `Map.delete_prefix`.
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of values removed.
         """
         return self._run(lambda: self._async.delete(key, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove everything."""
+        """Remove all keys and values.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.clear(**options))
 
     def get(self, key: str, **options: Unpack[ReadOptions]) -> list[V]:
-        """Return the values of a key."""
+        """Return a key's values, or an empty list if it has none.
+
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.get(key, **options))
 
     def contains(self, key: str, value: V, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether a key has a value."""
+        """Return whether a key has the given value.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.contains(key, value, **options))
 
     def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys with `prefix` that have a value, in order."""
+        """Return the sorted keys that have at least one value.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.keys(prefix=prefix, **options))
 
     def items(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> dict[str, list[V]]:
-        """Return the keys with `prefix`, each with its values, at one revision."""
+        """Return each key's list of values, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.items(prefix=prefix, **options))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of values of all keys."""
+        """Return the total number of key-value pairs.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.size(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
         self, *, key: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[V]]:
-        """Return a watch of all keys, or of one, to be entered with `with`.
+        """Watch values being added and removed.
 
-        It yields Changed for a value that was added, and Deleted: their `key` is the key, "\0" and
-        a digest of the value. Where some were missed, it yields Resync, with a dict by such keys.
+        Each event's `key` consists of the key, a NUL character and the value's digest.
+
+        Args:
+            key: The key to watch. `None` watches all keys.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events. A `Resync`
+            replaces missed events; its snapshot is a dict with keys of that form.
         """
         return Watch(
             self._cluster, lambda: self._async.watch(key=key, initial=initial, buffer=buffer)
@@ -1809,7 +2049,7 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
@@ -2023,32 +2263,43 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     }
 )
 class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
-    """Permits that come at a rate, for all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`."""
 
     def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
-        """Wait until so many may pass, at most for `timeout`.
+        """Reserve permits and wait until they are available.
 
-        The place in the line is taken at once. Raises OperationTimeout (nothing was used) where it
-        would take longer, and LimitExceeded for more than the burst. Interrupted by Ctrl-C, it
-        gives back what it has not used, if nobody has come behind it.
+        Interrupting the call refunds the permits, unless a later request is queued behind it.
+
+        Args:
+            count: Number of permits.
+            timeout: The longest acceptable wait, in seconds. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
+                permit is used.
+            LimitExceeded: `count` exceeds the burst size.
         """
         self._run(lambda: self._async.acquire(count, timeout=timeout))
 
     def acquire_nowait(self, count: int = 1) -> None:
-        """Pass if so many may do so now.
+        """Take permits only if they are available now.
 
-        Raises WouldBlock (nothing was used) where not, whose `retry_after` says in how many seconds
-        they could; and Unavailable where no server has said so, after `connect_timeout_s`.
+        Args:
+            count: Number of permits.
+
+        Raises:
+            WouldBlock: The permits are not available. Its `retry_after` is the wait in seconds.
+            LimitExceeded: `count` exceeds the burst size.
+            Unavailable: No server responded within `connect_timeout_s`.
         """
         self._run(lambda: self._async.acquire_nowait(count))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return how many may pass now."""
+        """Return the limiter's state, including the number of permits available now.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -2221,7 +2472,7 @@ class Registry(Proxy[_registry.Registry]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
@@ -2236,12 +2487,7 @@ class Registry(Proxy[_registry.Registry]):
     }
 )
 class Set(Proxy[_set.Set]):
-    """A set of texts, in all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
 
     def add(
         self,
@@ -2251,34 +2497,69 @@ class Set(Proxy[_set.Set]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Add an element, for `ttl` or for ever; say whether it is new.
+        """Add an element. An existing element keeps its TTL and owner.
 
-        With `owned`, it is removed when this client's session ends.
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            owned: Remove the new element when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is new.
         """
         return self._run(lambda: self._async.add(element, ttl=ttl, owned=owned, **options))
 
     def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
-        """Add all of these in one entry, all or none.
+        """Add several elements atomically.
 
-        One that is there keeps its time to live; watches hear Changed for it, too. Raises
-        BadCommand (not applied) where a session owns one of them: use `add` for those.
+        Existing elements keep their TTLs. Watchers receive `Changed` for those too.
+
+        Args:
+            elements: The elements to add.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            BadCommand: A session owns one of the elements. Use `add()` for it.
+            TooLarge: The elements do not fit in one request.
         """
         self._run(lambda: self._async.add_many(elements, **options))
 
     def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
-        """Remove an element; say whether it was there."""
+        """Remove an element if it is present.
+
+        Args:
+            element: The element.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was present.
+        """
         return self._run(lambda: self._async.discard(element, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
-        """Remove all elements."""
+        """Remove all elements.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
         self._run(lambda: self._async.clear(**options))
 
     def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether an element is there."""
+        """Return whether an element is present.
+
+        Args:
+            element: The element.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.contains(element, **options))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of elements."""
+        """Return the number of elements.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.size(**options))
 
     def elements(
@@ -2290,7 +2571,15 @@ class Set(Proxy[_set.Set]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> list[str]:
-        """Return the elements with `prefix`, from `start` on and below `stop`, in order."""
+        """Return elements in sorted order, as of a single revision.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            start: The inclusive lower bound.
+            stop: The exclusive upper bound.
+            limit: Maximum number of elements.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(
             lambda: self._async.elements(
                 prefix=prefix, start=start, stop=stop, limit=limit, **options
@@ -2298,17 +2587,27 @@ class Set(Proxy[_set.Set]):
         )
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
         self, *, prefix: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[bytes]]:
-        """Return a watch of the elements, or of those with a prefix, for `with`.
+        """Watch elements being added and removed.
 
-        It yields Changed for one that was added, and Deleted: the element is their `key`. Where
-        some were missed, it yields Resync, whose snapshot has the elements as keys. With `initial`,
-        a Resync comes first.
+        Args:
+            prefix: Include only elements that start with this string.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
         """
         return Watch(
             self._cluster, lambda: self._async.watch(prefix=prefix, initial=initial, buffer=buffer)
@@ -2316,15 +2615,15 @@ class Set(Proxy[_set.Set]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
 @instead({"with": "m.get(key)", "await": "m.get(key)", "min": "m.first()"})
 class SortedMap(Map[V], Generic[V]):
-    """A map from str to V that is asked for by the order of its keys.
+    """A `Map` with lookups by key order.
 
-    `keys`, `values`, `items` and `snapshot` take `start=`, `stop=` and `prefix=`, as a map's do.
+    Create one with `cluster.sorted_map(name)`. Keys sort by code point, so pad numbers with zeros.
     """
 
     @property
@@ -2332,35 +2631,95 @@ class SortedMap(Map[V], Generic[V]):
         return cast("_sorted_map.SortedMap[V]", super()._async)
 
     def first(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the first key and its value, or None where there is none."""
+        """Find the entry with the smallest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.first(**options))
 
     def last(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the last key and its value, or None where there is none."""
+        """Find the entry with the largest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.last(**options))
 
     def floor(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the greatest key up to this one, and its value."""
+        """Find the entry with the largest key less than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.floor(key, **options))
 
     def ceiling(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the least key from this one on, and its value."""
+        """Find the entry with the smallest key greater than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.ceiling(key, **options))
 
     def lower(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the greatest key below this one, and its value."""
+        """Find the entry with the largest key less than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.lower(key, **options))
 
     def higher(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
-        """Return the least key above this one, and its value."""
+        """Find the entry with the smallest key greater than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.higher(key, **options))
 
     def pop_first(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
-        """Remove the first key, and return it with its value. Watches hear Deleted."""
+        """Remove the entry with the smallest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.pop_first(**options))
 
     def pop_last(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
-        """Remove the last key, and return it with its value. Watches hear Deleted."""
+        """Remove the entry with the largest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
         return self._run(lambda: self._async.pop_last(**options))
 
 
@@ -2376,12 +2735,7 @@ class SortedMap(Map[V], Generic[V]):
     }
 )
 class Tree(Proxy[_tree.Tree[V]], Generic[V]):
-    """Values at paths: "/a", and below it "/a/b".
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
 
     def create(
         self,
@@ -2392,14 +2746,24 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
         parents: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
-        """Make a node; say whether it is new. Watches hear Changed.
+        """Create a node if it does not exist. Watchers receive `Changed`.
 
-        With `owned`, it is removed when this client's session ends. Raises ConditionFailed (not
-        applied) where its parent is absent, unless `parents` are to be made as well, with None as
-        their value (`value` where the tree's type has no None); and where its parent is owned.
+        Creating parents is not atomic. If a later step fails, they remain and the error's `applied`
+        is `"maybe"`.
 
-        Each parent is an entry of its own. Those that were made stay if it then fails, and the
-        error's `applied` is "maybe", whatever its class.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            owned: Remove the node when this client's session ends. It cannot have children.
+            parents: Create missing ancestors with the value `None`, or with `value` if the tree's
+                type does not allow `None`.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node was created.
+
+        Raises:
+            ConditionFailed: The parent is missing, or is owned by a session.
         """
         return self._run(
             lambda: self._async.create(path, value, owned=owned, parents=parents, **options)
@@ -2408,59 +2772,120 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
     def set(
         self, path: str, value: V, *, if_version: int | None = None, **options: Unpack[WriteOptions]
     ) -> bool:
-        """Change the value of a node; say whether there is one.
+        """Change the value of an existing node.
 
-        Raises ConditionFailed (not applied) where `if_version` is not its version.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            if_version: Write only if the node has this version.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node exists.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
         return self._run(lambda: self._async.set(path, value, if_version=if_version, **options))
 
     def delete(self, path: str, *, recursive: bool = False, **options: Unpack[WriteOptions]) -> int:
-        """Remove a node, with all below it if `recursive`; return how many nodes went.
+        """Delete a node.
 
-        Raises ConditionFailed (not applied) where it has children and is not to be `recursive`.
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            recursive: Also delete its descendants.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of nodes deleted.
+
+        Raises:
+            ConditionFailed: The node has children and `recursive` is false.
         """
         return self._run(lambda: self._async.delete(path, recursive=recursive, **options))
 
     def get(self, path: str, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value of a node, or None where there is none. Raises DecodeError."""
+        """Return a node's value, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return self._run(lambda: self._async.get(path, **options))
 
     def entry(self, path: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
-        """Return the value of a node with its version, or None where there is none."""
+        """Return a node's value and version, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return self._run(lambda: self._async.entry(path, **options))
 
     def contains(self, path: str, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether there is a node."""
+        """Return whether a node exists.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.contains(path, **options))
 
     def children(self, path: str = "", **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the names of a node's children at one revision, in order; the root's for "".
+        """Return the sorted names of a node's children, as of a single revision.
 
-        Raises Overloaded where they are many pages that change too fast.
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         return self._run(lambda: self._async.children(path, **options))
 
     def items(self, path: str = "", **options: Unpack[ReadOptions]) -> list[tuple[str, V]]:
-        """Return all nodes below a path, with their values, at one revision."""
+        """Return `(path, value)` for every descendant of a node, as of a single revision.
+
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.items(path, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
         self, path: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
     ) -> Watch[MapChange[V]]:
-        """Return a watch of all nodes below a path, however deep, to be entered with `with`.
+        """Watch all descendants of a node.
 
-        It yields Changed and Deleted, whose `key` is the path, and, where changes were missed,
-        Resync with all there is now. With `initial`, a Resync comes first.
+        Args:
+            path: The parent's path. An empty string means the root.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the path. A `Resync` replaces missed events; its snapshot is a dict keyed by path.
         """
         return Watch(self._cluster, lambda: self._async.watch(path, initial=initial, buffer=buffer))
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
@@ -2473,19 +2898,28 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
     }
 )
 class Value(Proxy[_value.Value[V]], Generic[V]):
-    """One value, in all processes that use its name.
-
-    Making one does no I/O. Any operation may raise ResourceDeleted, ResourceTypeError and
-    ClosedError (not applied), and, when the session is lost, SessionExpired (not applied) or
-    OutcomeUnknown (perhaps applied).
-    """
+    """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
     def get(self, **options: Unpack[ReadOptions]) -> V | None:
-        """Return the value, or None where there is none. Raises DecodeError."""
+        """Return the value, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return self._run(lambda: self._async.get(**options))
 
     def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
-        """Return the value with its version and time to live, or None where there is none."""
+        """Return the value with its version and TTL, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         return self._run(lambda: self._async.entry(**options))
 
     def set(
@@ -2497,10 +2931,21 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Set it, for `ttl` or for ever; return the revision, which is its version now.
+        """Set the value.
 
-        With `owned`, it is deleted when this client's session ends. Raises ConditionFailed (not
-        applied) where `if_version` is not its version, 0 being that of none.
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            if_version: Write only if this is the current version. 0 requires the value to be unset.
+            owned: Delete the value when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, which is the new version.
+
+        Raises:
+            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
+                the value.
         """
         return self._run(
             lambda: self._async.set(value, ttl=ttl, if_version=if_version, owned=owned, **options)
@@ -2509,17 +2954,40 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
     def get_and_set(
         self, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
     ) -> V | None:
-        """Set it, and return what it was before, or None."""
+        """Swap the value atomically.
+
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value, or `None` if it was unset.
+        """
         return self._run(lambda: self._async.get_and_set(value, ttl=ttl, **options))
 
     def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if there is none; say whether that was so."""
+        """Set the value only if it is unset.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
+        """
         return self._run(lambda: self._async.create(value, **options))
 
     def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
-        """Set it if it is `if_value` now: compare and set. Say whether it was.
+        """Compare and swap the value. See `Map.replace()` for how values are compared.
 
-        What is equal: see `Map.replace`.
+        Args:
+            value: The new value.
+            if_value: The expected current value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
         """
         return self._run(lambda: self._async.replace(value, if_value=if_value, **options))
 
@@ -2531,31 +2999,61 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> V | None:
-        """Set it to `function(what it is)`; return the result. See `Map.modify`."""
+        """Update the value with a function, retrying on conflict. See `Map.modify()`.
+
+        Args:
+            function: Takes the current value or `None`, and returns the new value or `DELETE`.
+            attempts: Maximum number of attempts.
+            fence: A grant that must still be held when the write is applied.
+            timeout: Seconds allowed for all attempts. `None` means no limit.
+
+        Returns:
+            The new value, or `None` if it was deleted.
+
+        Raises:
+            ConditionFailed: Every attempt conflicted with another writer.
+        """
         return self._run(
             lambda: self._async.modify(function, attempts=attempts, fence=fence, timeout=timeout)
         )
 
     def delete(self, **options: Unpack[WriteOptions]) -> bool:
-        """Delete it; say whether there was one."""
+        """Delete the value.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was set.
+        """
         return self._run(lambda: self._async.delete(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return what an operator wants to know."""
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
-        """Return a watch of the value, to be entered with `with`.
+        """Watch the value.
 
-        It yields Changed and Deleted, whose key is "", and, where changes were missed, Resync: its
-        snapshot is a dict with the value under "", or an empty one. With `initial`, a Resync comes
-        first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Changed` and `Deleted` events with an empty
+            `key`. A `Resync` replaces missed events; its snapshot is `{"": value}`, or `{}` if the
+            value is unset.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._async.revision
 
 
@@ -2684,10 +3182,14 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
     }
 )
 class Cluster(ClusterBase):
-    """A cluster, entered with `with`; the primitives in it by name, which no two types share.
+    """A client session, and the entry point to every primitive.
 
-    Make one with `folkmoot.sync.open`. Entering does not wait for the network (`wait_ready` does);
-    leaving closes the session, so that locks are released and candidates leave at once.
+    Create one with `folkmoot.sync.open()` and enter it with `with`. Entering does not wait for a
+    connection; use `wait_ready()` for that. Leaving closes the session and releases everything that
+    it holds.
+
+    Methods such as `lock()` and `map()` do no I/O: the resource is created on first use. All
+    primitives share one namespace, and each name has one type.
     """
 
     @overload
@@ -2699,22 +3201,40 @@ class Cluster(ClusterBase):
     def map(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Map[V]: ...
 
     def map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Map[Any]:
-        """Return the map of that name; values of `type`, written by `codec`."""
+        """Return the named key-value map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Map(self, lambda cluster: cluster.map(name, type, codec=codec))
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
-        """Return the lock of that name.
+        """Return the named distributed lock.
 
-        `lock_delay`: how long it stays free after a holder was lost, rather than released it.
+        Args:
+            name: The resource's name.
+            lock_delay: Seconds to delay the next grant after a holder is lost. A normal release is
+                not delayed.
         """
         return Lock(self, lambda cluster: cluster.lock(name, lock_delay=lock_delay))
 
     def read_write_lock(self, name: str) -> ReadWriteLock:
-        """Return the lock of that name, which many may hold to read, or one to write."""
+        """Return the named read-write lock.
+
+        Args:
+            name: The resource's name.
+        """
         return ReadWriteLock(self, lambda cluster: cluster.read_write_lock(name))
 
     def semaphore(self, name: str, *, permits: int | None = None) -> Semaphore:
-        """Return the semaphore of that name, which has so many permits when it is made, or 1."""
+        """Return the named semaphore.
+
+        Args:
+            name: The resource's name.
+            permits: Number of permits when the semaphore is created. The default is 1.
+        """
         return Semaphore(self, lambda cluster: cluster.semaphore(name, permits=permits))
 
     @overload
@@ -2728,26 +3248,52 @@ class Cluster(ClusterBase):
     ) -> Election[V]: ...
 
     def election(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Election[Any]:
-        """Return the election of that name; what its leaders proclaim is of `type`."""
+        """Return the named leader election.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that candidates publish.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Election(self, lambda cluster: cluster.election(name, type, codec=codec))
 
     def counter(self, name: str, *, bounds: tuple[int | None, int | None] | None = None) -> Counter:
-        """Return the counter of that name, which stays within `bounds`."""
+        """Return the named counter.
+
+        Args:
+            name: The resource's name.
+            bounds: Inclusive `(lowest, highest)` values. `None` stands for the signed 64-bit limit.
+
+        Raises:
+            ConfigError: `bounds` is not a pair.
+        """
         return Counter(self, lambda cluster: cluster.counter(name, bounds=bounds))
 
     def latch(self, name: str, *, count: int | None = None) -> Latch:
-        """Return the latch of that name, which counts down from `count`, and opens at 0.
+        """Return the named countdown latch.
 
-        None: somebody else says how much there is.
+        Args:
+            name: The resource's name.
+            count: The initial count, or `None` if another client supplies it.
         """
         return Latch(self, lambda cluster: cluster.latch(name, count=count))
 
     def barrier(self, name: str, *, parties: int) -> Barrier:
-        """Return the barrier of that name, at which so many wait for each other."""
+        """Return the named barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
         return Barrier(self, lambda cluster: cluster.barrier(name, parties=parties))
 
     def double_barrier(self, name: str, *, parties: int) -> DoubleBarrier:
-        """Return the double barrier of that name: so many begin together, and end together."""
+        """Return the named double barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
         return DoubleBarrier(self, lambda cluster: cluster.double_barrier(name, parties=parties))
 
     @overload
@@ -2759,7 +3305,13 @@ class Cluster(ClusterBase):
     def value(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Value[V]: ...
 
     def value(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Value[Any]:
-        """Return the value of that name, of `type`, written by `codec`."""
+        """Return the named single value.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Value(self, lambda cluster: cluster.value(name, type, codec=codec))
 
     @overload
@@ -2773,7 +3325,13 @@ class Cluster(ClusterBase):
     ) -> SortedMap[V]: ...
 
     def sorted_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> SortedMap[Any]:
-        """Return the map of that name that is asked for by the order of its keys."""
+        """Return the named sorted map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return SortedMap(self, lambda cluster: cluster.sorted_map(name, type, codec=codec))
 
     @overload
@@ -2787,7 +3345,13 @@ class Cluster(ClusterBase):
     ) -> MultiMap[V]: ...
 
     def multi_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> MultiMap[Any]:
-        """Return the map of that name whose keys have many values each."""
+        """Return the named multimap, which stores a set of values for each key.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return MultiMap(self, lambda cluster: cluster.multi_map(name, type, codec=codec))
 
     @overload
@@ -2799,7 +3363,13 @@ class Cluster(ClusterBase):
     def list(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> List[V]: ...
 
     def list(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> List[Any]:
-        """Return the list of that name; values of `type`, written by `codec`."""
+        """Return the named list.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return List(self, lambda cluster: cluster.list(name, type, codec=codec))
 
     @overload
@@ -2811,7 +3381,13 @@ class Cluster(ClusterBase):
     def tree(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Tree[V]: ...
 
     def tree(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Tree[Any]:
-        """Return the tree of that name: values of `type` at paths like "/a/b"."""
+        """Return the named tree, which stores values at paths such as `"/a/b"`.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Tree(self, lambda cluster: cluster.tree(name, type, codec=codec))
 
     @overload
@@ -2823,31 +3399,58 @@ class Cluster(ClusterBase):
     def group(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Group[V]: ...
 
     def group(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Group[Any]:
-        """Return the group of that name; what members say of themselves is of `type`."""
+        """Return the named membership group.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that members publish.
+            codec: The name of a built-in codec, or a custom `Codec`.
+        """
         return Group(self, lambda cluster: cluster.group(name, type, codec=codec))
 
     def set(self, name: str) -> Set:
-        """Return the set of texts of that name."""
+        """Return the named set of strings.
+
+        Args:
+            name: The resource's name.
+        """
         return Set(self, lambda cluster: cluster.set(name))
 
     def counter_map(self, name: str) -> CounterMap:
-        """Return the map of that name whose values are counted up and down."""
+        """Return the named map of counters.
+
+        Args:
+            name: The resource's name.
+        """
         return CounterMap(self, lambda cluster: cluster.counter_map(name))
 
     def registry(self, name: str) -> Registry:
-        """Return the registry of that name: services, and where their instances are."""
+        """Return the named service registry.
+
+        Args:
+            name: The resource's name.
+        """
         return Registry(self, lambda cluster: cluster.registry(name))
 
     def id_generator(self, name: str, *, block: int = 1) -> IdGenerator:
-        """Return the generator of that name. It asks the cluster for a `block` of ids at a time."""
+        """Return the named generator of unique IDs.
+
+        Args:
+            name: The resource's name.
+            block: Number of IDs to reserve with each request to the cluster.
+        """
         return IdGenerator(self, lambda cluster: cluster.id_generator(name, block=block))
 
     def rate_limiter(
         self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
     ) -> RateLimiter:
-        """Return the limiter of that name: `rate` pass per second, or `per` so many seconds.
+        """Return the named rate limiter.
 
-        `burst`: how many may pass at once after a pause; as many as the rate, if it is not given.
+        Args:
+            name: The resource's name.
+            rate: Number of permits per period.
+            per: The period in seconds, at least 0.001.
+            burst: Maximum number of permits available at once. The default is `rate`.
         """
         return RateLimiter(
             self, lambda cluster: cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
@@ -2887,11 +3490,17 @@ class Cluster(ClusterBase):
         attempts: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]:
-        """Return the queue of that name; items of `type`, written by `codec`.
+        """Return the named work queue.
 
-        `size`: so many items at most, 100,000 by default. `attempts`: one that was delivered so
-        often and never done is dead, after 10 by default; 0: it is tried for ever. `retry_delay`:
-        where this client fails at an item, it comes again after so long, doubled each time.
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+            size: Maximum number of items. The default is 100,000.
+            attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
+                retries forever.
+            retry_delay: Seconds before an item that this client failed is delivered again. It
+                doubles with each attempt.
         """
         return Queue(
             self,
@@ -2908,10 +3517,18 @@ class Cluster(ClusterBase):
         every: Duration | None = None,
         timezone: str = "UTC",
     ) -> Schedule:
-        """Return the schedule of that name: by a `cron` expression, or `every` so many seconds.
+        """Return the named schedule.
 
-        All processes that run it have to say the same; to `describe` it, nothing has to be said.
-        Cron expressions need the package cronsim.
+        All processes that run it must use the same timing. `describe()` needs none.
+
+        Args:
+            name: The resource's name.
+            cron: A cron expression.
+            every: An interval in seconds, as an alternative to `cron`.
+            timezone: The IANA time zone in which `cron` is evaluated.
+
+        Raises:
+            UsageError: Both `cron` and `every` are given, or one is invalid.
         """
         return Schedule(
             self, lambda cluster: cluster.schedule(name, cron, every=every, timezone=timezone)
@@ -2945,8 +3562,13 @@ class Cluster(ClusterBase):
         codec: Any = "msgpack",
         **retention: Unpack[TopicRetention],
     ) -> Topic[Any]:
-        """Return the topic of that name; messages of `type`, retained up to `count`, `bytes`,
-        `age`.
+        """Return the named publish/subscribe topic.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: The name of a built-in codec, or a custom `Codec`.
+            **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
         """
         return Topic(self, lambda cluster: cluster.topic(name, type, codec=codec, **retention))
 
@@ -2957,41 +3579,75 @@ class Cluster(ClusterBase):
         ttl: Duration | None = None,
         label: str = "",
     ) -> Locks:
-        """Hold several locks around a body, all or none: `with cluster.locks("a", "b")`.
+        """Hold several locks together: `with cluster.locks("a", "b") as held`.
 
-        In whatever order they are named, no two clients wait for each other. Entering waits at most
-        for `timeout`; then LockTimeout is raised, and none is held. The body gets the grants by
-        name. `ttl`, `label`: as for a single lock.
+        The requests are queued atomically, so two such calls cannot deadlock, whatever the order of
+        the names.
+
+        Args:
+            *names: The names of the locks.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the locks are revoked, counted from when all are held.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            A context manager that yields the grants, keyed by name.
+
+        Raises:
+            LockTimeout: On entry, the timeout expired. None of the locks is held.
+            LockLost: A lock was lost before the block ended.
+            UsageError: No names, or too many, were given.
         """
         how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
         return Locks(self, lambda cluster: cluster.locks(*names, **how))
 
     def transaction(self, *, timeout: Duration | None = None) -> Transaction:
-        """Do operations on any resources, all or none, with nothing in between:
+        """Apply writes to several resources atomically.
 
-            with cluster.transaction() as t:
-                t.do(stock.set, "apples", 3, if_version=7)
-                sold = t.do(counter.add, 1)
-            print(sold.value)
+        ```python
+        with cluster.transaction() as t:
+            t.do(stock.set, "apples", 3, if_version=7)
+            sold = t.do(counter.add, 1)
+        print(sold.value)
+        ```
 
-        They are sent when the body has ended, and not if that raises. Leaving raises what the one
-        raises that was refused, and then none was done.
+        The operations are sent when the block ends, unless it raises.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            A context manager that yields the transaction.
+
+        Raises:
+            CommandError: On exit, the error of the operation that was rejected. None of the
+                operations is applied.
         """
         return Transaction(self, timeout)
 
     def wait_any(
         self, *what: Proxy[Any] | Callable[..., Any], timeout: Duration | None = None
     ) -> tuple[int, Any]:
-        """Wait for the first of several things: return its position, and what it gives.
+        """Wait for the first of several events.
 
-            position, held = cluster.wait_any(lock_a, lock_b, stop.wait, timeout=5)
+        ```python
+        position, held = cluster.wait_any(lock_a, lock_b, stop.wait, timeout=5)
+        ```
 
-        The cluster decides which is first, so no other lock is taken, and no other job delivered.
-        If several are free, it is the one that is named first. Locks, semaphores, elections, queues
-        and latches stand for their usual wait; else give the method, with `functools.partial` where
-        it takes arguments: `partial(counter.wait_for, at_least=3)`. A grant is to be entered, or
-        released, as always. Raises OperationTimeout where none has come in time, and LimitExceeded
-        where 1,000 calls are waiting already.
+        The cluster selects one winner, so no other lock is acquired and no other item is delivered.
+        If several are ready, the earliest argument wins.
+
+        Args:
+            *what: Locks, semaphores, elections, queues, latches or waiting methods. Bind arguments
+                with `partial(counter.wait_for, at_least=3)`.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The winner's position and its result. You must enter or release a returned grant.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            LimitExceeded: 1,000 calls are already waiting.
         """
         return obtain_any(self, what, timeout)
 
@@ -3008,90 +3664,153 @@ class Cluster(ClusterBase):
     def exclusive(
         self, name: str, *, timeout: Duration | None = None, skip: bool = False
     ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
-        """Let a function run once at a time, in all processes: `@cluster.exclusive("nightly")`.
+        """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        It runs under the lock of that name, and is told when that is lost (see `docs/threads.md`).
-        Other calls wait, at most for `timeout`, or are passed over with `skip`, and return None. So
-        the function may run many times, one after the other; docs/recipes.md has jobs that are done
-        once.
+        Calls run one at a time across all processes. If the lock is lost, the grant's `lost` event
+        is set. To run a job only once per occurrence, use `schedule()`.
+
+        Args:
+            name: The lock's name.
+            timeout: Seconds that each call waits for the lock before raising `LockTimeout`.
+            skip: If the lock is held, return `None` without calling the function.
+
+        Returns:
+            The decorator.
         """
         return exclusive(self.lock(name), timeout, skip=skip)
 
     def resource(
         self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None
     ) -> ResourceHandle:
-        """Return a resource of a type of your own: issue commands and ask queries by the
-        machine's methods, as in `stock.command(Stock.take, 3)`.
+        """Return a handle to a resource backed by a custom state machine.
 
-        The servers must know the type: `open(machines=...)` or `Node(machines=...)`.
+        Register the machine with the servers through `open(machines=...)` or `Node(machines=...)`.
+
+        Args:
+            machine: The state machine's class.
+            name: The resource's name.
+            config: The configuration passed to the machine when the resource is created.
+
+        Returns:
+            A handle for calls such as `stock.command(Stock.take, 3)`.
+
+        Raises:
+            UsageError: `machine` is not a state machine class.
         """
         return ResourceHandle(self, lambda cluster: cluster.resource(machine, name, config))
 
     def states(self) -> StateChanges:
-        """Observe the session, from entering on: `with cluster.states() as changes`."""
+        """Watch the connection state: `with cluster.states() as changes`.
+
+        Returns:
+            A context manager and iterator of `StateChange` events.
+        """
         return StateChanges(self, lambda: self.session().cluster.states())
 
     def stats(self) -> ClientStats:
-        """Return this client's figures: what it has issued, what waits, what it holds."""
+        """Return this client's request counts, pending operations and grants."""
         cluster = self.session().cluster
         return self.make(cluster.stats)
 
     def wait_ready(self, timeout: Duration | None = None) -> None:
-        """Wait until there is a session. Raises OperationTimeout naming addresses and causes."""
+        """Wait until the client has a session.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired. The message lists each address and why it failed.
+        """
         self.run(lambda: self.session().cluster.wait_ready(timeout))
 
     def resources(self, *, prefix: str = "", timeout: Duration | None = None) -> Resources:
-        """List the resources whose names begin with `prefix`, in order of name.
+        """List resources in name order.
 
-        Each page is read at its own moment: what is made or deleted meanwhile may be missed.
+        The list is read in pages, so it can miss concurrent creations and deletions.
+
+        Args:
+            prefix: List only names that start with this string.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            One `ResourceInfo` for each resource.
         """
         return self.run(lambda: self.session().cluster.resources(prefix=prefix, timeout=timeout))
 
     def delete(self, name: str, *, timeout: Duration | None = None) -> bool:
-        """Delete a resource and all that is in it, for all clients; tell whether there was one.
+        """Delete a resource and its contents for all clients.
 
-        Who uses it hears of it, and is answered with ResourceDeleted. A lock or an election that is
-        held protects nothing from then on: another client may get it before the old holder hears of
-        that.
+        Clients that use it get `ResourceDeleted`. Deleting a held lock or election ends mutual
+        exclusion: another client can acquire it before the old holder is notified.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the resource existed.
         """
         return self.run(lambda: self.session().cluster.delete(name, timeout=timeout))
 
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
-        """Leave all locks, semaphores and leaderships to the process that takes this one's place:
+        """Reserve this client's locks, permits and leaderships for a replacement process.
 
-            with cluster.hand_over() as offer:
-                path.write_text(offer)       # for `take_over`
+        ```python
+        with cluster.hand_over() as offer:
+            path.write_text(offer)  # for take_over()
+        ```
 
-        Entering ends the code that they guard, and waits for that, at most for `timeout`. Leaving
-        closes this cluster object; its tasks get LockLost with the cause "handed over", or
-        ClosedError. Nobody else is granted anything, until `within` so many seconds nobody has
-        taken it over. Where the body raises, all is given back.
+        Entering stops the guarded blocks and waits for them to exit. Leaving closes this cluster
+        object. Its users get `GrantLost` with the cause `"handed over"`, or `ClosedError`. If the
+        block raises, the grants are released instead.
+
+        Args:
+            within: Seconds for which the grants stay reserved for `take_over()`.
+            timeout: Seconds to wait for the guarded blocks to exit.
+
+        Returns:
+            A context manager that yields the offer, a string.
         """
         return HandOver(self, within, timeout)
 
     def take_over(
         self, offer: str, *, within: Duration = 10, timeout: Duration | None = None
     ) -> Names:
-        """Take what another process has left by `hand_over`; return the names.
+        """Claim the grants that another process reserved with `hand_over()`.
 
-        Ask for them as always, `with cluster.lock(name)`: this client has them at once, under new
-        tokens; so has a thread that waits for one already. What no task has asked for `within` so
-        many seconds is free. Returns nothing where nothing is left: it was taken over before, or
-        its time is over.
+        Then acquire each one as usual. It is granted immediately with a new fencing token,
+        including to a caller that is already waiting.
+
+        Args:
+            offer: The string that `hand_over()` yielded.
+            within: Seconds after which grants that you have not acquired are released.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The names of the resources. Empty if the offer has expired or was already used.
         """
         return self.run(
             lambda: self.session().cluster.take_over(offer, within=within, timeout=timeout)
         )
 
     def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:
-        """Return the connected server's view of the cluster. Needs no leader."""
+        """Return the connected server's view of the cluster. Works without a leader.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         return self.run(lambda: self.session().cluster.status(timeout=timeout))
 
     def explain(self, name: str, *, timeout: Duration | None = None) -> Explanation:
-        """Tell what has happened lately to the resource `name`: who got a lock, and why he lost it.
+        """Report a resource's recent events, such as who acquired a lock and why it was lost.
 
-            print(cluster.explain("invoice/4711"))
+        The connected server responds from its own bounded journal, even without a leader.
 
-        The connected server answers, as far as it remembers; it needs no leader.
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            An `Explanation`, which prints as a readable report.
         """
         return self.run(lambda: self.session().cluster.explain(name, timeout=timeout))
