@@ -26,6 +26,7 @@ if TYPE_CHECKING:
         TlsConfig,
     )
     from folkmoot.core.errors import (
+        AnswerTooLarge,
         BadCommand,
         BarrierBroken,
         ClosedError,
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
         NotHeld,
         NotLeader,
         OperationTimeout,
+        OtherCluster,
         OutcomeUnknown,
         OutOfBounds,
         Overloaded,
@@ -126,9 +128,12 @@ if TYPE_CHECKING:
     from folkmoot.primitives.value import Value
     from folkmoot.transaction import Outcome, Transaction
 
+    LockGrant = Grant
+
 __all__ = [
     "DELETE",
     "AdminConfig",
+    "AnswerTooLarge",
     "AuditConfig",
     "BadCommand",
     "Barrier",
@@ -184,6 +189,7 @@ __all__ = [
     "LimitsConfig",
     "List",
     "Lock",
+    "LockGrant",
     "LockLost",
     "LockTimeout",
     "Lost",
@@ -199,6 +205,7 @@ __all__ = [
     "NotHeld",
     "NotLeader",
     "OperationTimeout",
+    "OtherCluster",
     "OutOfBounds",
     "Outcome",
     "OutcomeUnknown",
@@ -265,6 +272,7 @@ __all__ = [
 _HOMES = {
     "DELETE": "folkmoot.primitives.map",
     "AdminConfig": "folkmoot.core.config",
+    "AnswerTooLarge": "folkmoot.core.errors",
     "AuditConfig": "folkmoot.core.config",
     "BadCommand": "folkmoot.core.errors",
     "Barrier": "folkmoot.primitives.barrier",
@@ -319,6 +327,7 @@ _HOMES = {
     "LimitsConfig": "folkmoot.core.config",
     "List": "folkmoot.primitives.list",
     "Lock": "folkmoot.primitives.lock",
+    "LockGrant": "folkmoot.primitives._guarded_grant",
     "LockLost": "folkmoot.core.errors",
     "LockTimeout": "folkmoot.core.errors",
     "Lost": "folkmoot.primitives.lock",
@@ -334,6 +343,7 @@ _HOMES = {
     "NotHeld": "folkmoot.core.errors",
     "NotLeader": "folkmoot.core.errors",
     "OperationTimeout": "folkmoot.core.errors",
+    "OtherCluster": "folkmoot.core.errors",
     "OutOfBounds": "folkmoot.core.errors",
     "Outcome": "folkmoot.transaction",
     "OutcomeUnknown": "folkmoot.core.errors",
@@ -398,6 +408,8 @@ _HOMES = {
     "query": "folkmoot.core.state.machine",
 }
 """Where each name lives: what the imports above say to type checkers."""
+_ALIASES = {"LockGrant": "Grant"}
+"""Names from earlier releases, and their current names."""
 
 assert _HOMES.keys() == {*__all__}, _HOMES.keys() ^ {*__all__}
 
@@ -406,7 +418,7 @@ def __getattr__(name: str) -> Any:
     home = _HOMES.get(name)
     if home is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(home), name)
+    value = globals()[name] = getattr(import_module(home), _ALIASES.get(name, name))
     return value
 
 

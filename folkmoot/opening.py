@@ -19,7 +19,7 @@ from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained
-from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, place_of
+from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, configured_url, is_ambiguous, place_of
 
 logger = loggers.general
 
@@ -38,8 +38,8 @@ def open(
     Args:
         url: `folkmoot://host:port,host:port` is a cluster (port 7400 where none is given);
             `memory://` is one node in this process and its memory, as in a test that must not touch
-            a real cluster; a Path, text with a separator ("./data"), or the name of a folder that
-            is there is the directory of one durable node in this process. None: what the
+            a real cluster; a Path or other text ("./data") is the directory of one durable node in
+            this process. A bare word ("data") logs a warning if it is new. None: what the
             environment's FOLKMOOT_URL says, else one node in memory, and a warning that says so.
         machines: types of your own, which an embedded node shall serve beside the built-in ones.
             The servers of a cluster have their own (`Node(machines=...)`, or the command line's
@@ -59,10 +59,8 @@ def open(
     classes: tuple[Any, ...] = (machines,) if isinstance(machines, type) else tuple(machines)
     if not all(isinstance(machine, type) for machine in classes):
         raise UsageError(f"machines={classes}: give their classes, machines=[MyMachine]")
-    said = f"open({url!r})"
     if url is None:
-        url = os.environ.get(URL_VARIABLE)
-        said = f"{URL_VARIABLE}={url!r}"
+        url = configured_url(os.environ.get(URL_VARIABLE), URL_VARIABLE)
     if url is None:
         _warn_of_memory()
         url = MEMORY
@@ -76,7 +74,15 @@ def open(
         config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
     config.tls.check_token()
     check_secure(url, config.tls.directory)
-    return Cluster(*place_of(url, said), machines=classes, config=config)
+    addresses, directory = place_of(url, f"open({url!r})")
+    if is_ambiguous(url):
+        logger.warning(
+            "open(%r) creates the directory %s for an embedded node. Write './%s' to silence this "
+            "warning, or 'folkmoot://%s' to connect to a host of that name.",
+            *(url, os.path.abspath(url), url, url),
+            extra={"folkmoot_event": "directory"},
+        )
+    return Cluster(addresses, directory, machines=classes, config=config)
 
 
 if not TYPE_CHECKING:

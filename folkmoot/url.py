@@ -3,10 +3,10 @@
 No I/O but one look whether a folder exists. Driven by `folkmoot.open`, and by the command line,
 which takes servers only.
 
-A slip in an address must never be taken for a directory: the program would work, on a private
-cluster of its own, and each of its locks would be granted. So text is a directory only where it
-says so, by a separator or by a folder that is there; and what looks like an address is refused even
-then, as an earlier slip may have made that folder. A `Path` is always a directory.
+A mistyped address must not be mistaken for a directory: the program would run on a private cluster,
+where every lock is granted. Text that looks like an address is therefore refused, even if such a
+directory exists. A bare word may be a host name, so it creates a directory only as an argument of
+`open()`, never from the environment or a setting. A `Path` is always a directory.
 """
 
 from __future__ import annotations
@@ -61,12 +61,25 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
         raise UsageError(text if "://" in url else f"{text}; a directory is Path({url!r})")
     if url.startswith("~"):
         raise UsageError(f"{said}: ~ is not expanded here: write Path({url!r}).expanduser()")
-    if path == os.path.basename(path) and not os.path.isdir(url):
-        raise UsageError(
-            f"{said}: there is no such folder; write './{url}' to make one for a durable node, "
-            f"or '{SCHEME}{url}' for a cluster"
-        )
     return None, url
+
+
+def is_ambiguous(url: object) -> bool:
+    """Return whether a valid URL is a bare word that names no directory, and so may be a host."""
+    return isinstance(url, str) and not os.path.dirname(url) and not os.path.isdir(url)
+
+
+def configured_url(url: str | None, setting: str) -> str | None:
+    """Validate and return a URL that was read from an environment variable or a setting."""
+    if url is not None:
+        said = f"{setting}={url!r}"
+        place_of(url, said)
+        if is_ambiguous(url):
+            raise UsageError(
+                f"{said}: there is no such folder; write './{url}' to create one for a durable "
+                f"node, or '{SCHEME}{url}' for a cluster"
+            )
+    return url
 
 
 def check_secure(url: object, tls_directory: str) -> None:

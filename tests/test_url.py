@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot
 from folkmoot import opening
-from folkmoot.url import addresses_of
+from folkmoot.url import addresses_of, configured_url
 
 
 @pytest.fixture(autouse=True)
@@ -117,8 +117,9 @@ def test_a_directory_says_that_it_is_one(here: Path) -> None:
     for path in (here, "./data", "some/data", f"{here}/localhost:7400", ".", Path("localhost:1")):
         assert repr(folkmoot.open(path)) == f"<Cluster in {path}, suspended>"
     with pytest.raises(folkmoot.UsageError, match=r"no such folder; write './data' .*://data"):
-        folkmoot.open("data")
+        configured_url("data", "FOLKMOOT_URL")
     (here / "data").mkdir()
+    assert configured_url("data", "FOLKMOOT_URL") == "data"
     assert repr(folkmoot.open("data")) == "<Cluster in data, suspended>"
 
 

@@ -71,8 +71,15 @@ def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> 
         )
 
 
+def _whole(value: Any, attribute: Any) -> Any:
+    """Convert a float such as 1e9 for an integer setting."""
+    is_whole = isinstance(value, float) and value.is_integer()
+    return int(value) if is_whole and "float" not in str(attribute.type) else value
+
+
 def _number(default: object, low: float, high: float) -> Any:
-    return attrs.field(default=default, validator=_Bounds(low, high))
+    converter = attrs.Converter(_whole, takes_field=True)
+    return attrs.field(default=default, converter=converter, validator=_Bounds(low, high))
 
 
 @instead({})

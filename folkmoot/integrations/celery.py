@@ -24,6 +24,7 @@ from celery import beat
 
 import folkmoot.sync
 from folkmoot.core.errors import ElectionTimeout, FolkmootError, LeadershipLost
+from folkmoot.url import configured_url
 
 logger = logging.getLogger("folkmoot.celery")
 
@@ -40,7 +41,8 @@ class Scheduler(beat.Scheduler):
     def setup_schedule(self) -> None:
         """Read the schedule from the settings. Nothing is connected before the first tick."""
         super().setup_schedule()
-        self._cluster = folkmoot.sync.open(self.app.conf.get("folkmoot_url"), name=_name())
+        url = configured_url(self.app.conf.get("folkmoot_url"), "folkmoot_url")
+        self._cluster = folkmoot.sync.open(url, name=_name())
         name = self.app.conf.get("folkmoot_beat") or f"celery-beat/{self.app.main or ''}"
         self._election = self._cluster.election(name)
         self._runs = self._cluster.map(f"{name}/runs", float)

@@ -351,7 +351,7 @@ class Map(Proxy, Generic[V]):
         Tasks of one client take turns at a key. Where another client changes it between, the
         function is called again, with the new value, a little later. The time to live stays as it
         is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
-        function raises, and UsageError where it returns None, as one that works in place does.
+        function raises, and UsageError if it returns None for a mutable value, such as a list.
 
         The whole value is written, as by `set`: stored fields that this program's class lacks are
         lost.
@@ -378,7 +378,7 @@ class Map(Proxy, Generic[V]):
                 begun = anyio.current_time()
                 entry = await self.entry(key, timeout=left.seconds())
                 value = await compute(None if entry is None else entry.value)
-                if value is None:
+                if value is None and entry is not None and _is_mutable(entry.value):
                     what = "its function returned None: return the value, also if changed in place"
                     raise UsageError(f"{self!r}, key {key!r}: {what}")
                 if inspect.iscoroutine(value):
@@ -576,3 +576,12 @@ class Map(Proxy, Generic[V]):
         if type(key) is not str or 4 * len(key) > bytes_max:  # a character takes 4 bytes at most
             check_key(key, bytes_max, f"{self!r}")
         return key
+
+
+def _is_mutable(value: object) -> bool:
+    """Return whether a value can change in place: it is unhashable, or hashed by identity."""
+    try:
+        frozenset([value])  # also fails for a tuple or a frozen record that holds a list
+    except TypeError:
+        return True
+    return value is not None and type(value).__hash__ is object.__hash__

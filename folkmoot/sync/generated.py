@@ -296,7 +296,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         Threads of one client take turns at a key. Where another client changes it between, the
         function is called again, with the new value, a little later. The time to live stays as it
         is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
-        function raises, and UsageError where it returns None, as one that works in place does.
+        function raises, and UsageError if it returns None for a mutable value, such as a list.
 
         The whole value is written, as by `set`: stored fields that this program's class lacks are
         lost.

@@ -212,8 +212,6 @@ async def test_modify_stores_no_none_in_the_place_of_what_was_changed_in_place()
         with pytest.raises(UsageError, match="returned None: return the value") as caught:
             await tags.modify("k", append)
         assert caught.value.applied == "no"
-        with pytest.raises(UsageError, match="key 'new'"):
-            await tags.modify("new", lambda value: value)
         assert await tags.items() == [("k", ["a"])]
 
 

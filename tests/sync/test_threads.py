@@ -188,6 +188,7 @@ def test_functions_are_called_in_the_thread_that_asks(cluster: folkmoot.sync.Clu
 
     assert cluster.map("m", int).modify("k", next_value) == 1
     assert cluster.map("m", int).modify("k", next_value) == 3
+    cluster.map("m").set("k", [])
     with pytest.raises(folkmoot.UsageError, match="returned None"):
         cluster.map("m").modify("k", lambda value: None)
 

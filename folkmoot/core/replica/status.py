@@ -85,7 +85,7 @@ def status(replica: Replica, now: float) -> dict[str, object]:
         "connections_max": replica.connections_max,
         "backups": len(replica.snapshots.backups),
         "receiving": snapshots["receiving"],
-        "storage": {**replica.storage.status(), **replica.reserves.status()},
+        "storage": _storage(replica),
         "loop": _loop(replica),
     }
 
@@ -187,6 +187,12 @@ def _configuration(replica: Replica) -> dict[str, object]:
         "waiting_for": {str(node_id): why for node_id, why in waiting.items()},
         "news": [list(one) for one in replica.member_changes.news],
     }
+
+
+def _storage(replica: Replica) -> dict[str, Any]:
+    found = {**replica.storage.status(), **replica.reserves.status()}
+    # Earlier releases called the snapshot "prefix".
+    return found | {f"prefix_{unit}": found.get(f"snapshot_{unit}") for unit in ("bytes", "files")}
 
 
 def _loop(replica: Replica) -> dict[str, object]:

@@ -23,6 +23,7 @@ from folkmoot.core.errors import LockLost, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.integrations import sql
 from folkmoot.sync.grant import finished_answer
+from folkmoot.url import configured_url
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -43,7 +44,9 @@ def url() -> str | None:
     return os.environ.get("FOLKMOOT_URL") or getattr(settings, "FOLKMOOT_URL", None)
 
 
-_open = cache(folkmoot.sync.open)
+@cache
+def _open(url: str | None) -> folkmoot.sync.Cluster:
+    return folkmoot.sync.open(configured_url(url, "FOLKMOOT_URL"))
 
 
 def transaction(
