@@ -34,14 +34,14 @@ NAMED_MAX = 60
 
 @attrs.frozen
 class Report:
-    """What somebody says of a session that was lost."""
+    """An observation by a server or client about a lost session."""
 
     server: int
-    """Who says it: the server with this node id, or, if 0, the client itself."""
+    """The reporting server's node ID, or 0 for the client itself."""
     what: str
-    """Of a server: "disconnected" or "silent"; of a client: "stood still" or "unserved"."""
+    """`"disconnected"` or `"silent"` (server); `"stood still"` or `"unserved"` (client)."""
     duration: float
-    """For how long, in seconds; of a connection, how long before the session it had ended."""
+    """The duration in seconds. For a disconnection, the time from it to the session's end."""
     text: str
 
 
@@ -56,8 +56,9 @@ class LostSession:
     last_seen: float
     ended_at: float
     why: str
-    """ "closed", "expired", "unread" (it did not take its events), "offered" (and nobody took
-    over), "rights revoked", "ended by an operator", or "restored" (a backup was).
+    """One of `"closed"`, `"expired"`, `"unread"` (events were not consumed), `"offered"` (a
+    hand-over expired), `"rights revoked"`, `"ended by an operator"` and `"restored"` (from a
+    backup).
     """
     reports: tuple[Report, ...]
 
@@ -71,7 +72,7 @@ class LostSession:
         )
 
     def story(self) -> str:
-        """Say why it ended."""
+        """Return a description of why the session ended."""
         own = next((report for report in self.reports if report.server == 0), None)
         silent_s = self.ended_at - self.last_seen
         # Who closes in order was heard of lately; who was given up closes it once he can.
@@ -116,42 +117,47 @@ class LostSession:
 
 @attrs.frozen
 class Happening:
-    """One thing that has happened to a resource."""
+    """One event in a resource's recent history."""
 
     time: float
     """Seconds since the epoch."""
     index: int
-    """The entry of the log."""
+    """The log index."""
     what: str
-    """ "granted", "released", "lost", "asked", "taken", "gave up", "left", "deleted", "broken",
-    "offered", "handed over", "took over", "unclaimed", "leads" (another server), or what a machine
-    of your own says.
+    """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "left",
+    "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new Raft
+    leader), or a custom machine's note.
     """
     text: str
-    """The same as a sentence, with the reason."""
+    """A sentence that describes the event and its cause."""
     session: int = 0
     client: str = ""
     token: int = 0
-    """The fencing token, where it is about a grant."""
+    """The fencing token, if the event concerns a grant."""
 
 
 @attrs.frozen
 class Explanation:
-    """What has happened lately to a resource, oldest first. As text: a line for each."""
+    """A resource's recent events, oldest first. `str()` gives one line for each."""
 
     name: str
     type: str | None
-    """None: there is no resource of that name now."""
+    """The resource's type, or `None` if it does not currently exist."""
     since: float
-    """The server that was asked knows what has happened since then (seconds since the epoch; 0: it
-    knows all).
-    """
+    """Unix timestamp at which the server's journal starts, or 0 if it is complete."""
     happenings: tuple[Happening, ...]
     sessions: tuple[LostSession, ...]
-    """Those of them that have ended, with what is known of each."""
+    """Details of the sessions involved that have ended."""
 
     def why(self, token: int) -> str | None:
-        """Say how the grant with this fencing token ended; None: it has not, or long ago."""
+        """Explain how a grant ended.
+
+        Args:
+            token: The grant's fencing token.
+
+        Returns:
+            A description, or `None` if the grant is still held or is no longer in the journal.
+        """
         ends = ("released", "lost", "taken", "handed over", "unclaimed")
         was_granted = False
         for one in self.happenings:
@@ -168,7 +174,7 @@ class Explanation:
 
     @property
     def title(self) -> str:
-        """What it is about, and from when on it is known."""
+        """A heading that names the resource and the period covered."""
         what = f"{self.type} {self.name!r}" if self.type else f"{self.name!r} (does not exist now)"
         if not self.happenings:
             what += ": nothing is known to have happened to it"

@@ -41,7 +41,7 @@ _UNCHANGING = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Outcome(Generic[R]):
-    """What an operation of a transaction has returned."""
+    """The result of one operation in a transaction."""
 
     __slots__ = ("_called", "_error", "_found")
 
@@ -52,8 +52,11 @@ class Outcome(Generic[R]):
 
     @property
     def value(self) -> R:
-        """What it has returned. Raises UsageError before the transaction was done, and what the
-        operation has raised itself, as DecodeError for an old value that nobody can read.
+        """The operation's return value.
+
+        Raises:
+            UsageError: The transaction has not been committed.
+            DecodeError: The operation returned a stored value that cannot be decoded.
         """
         if self._error is not None:
             raise self._error
@@ -97,9 +100,9 @@ class _Later(Waiter[Any]):
 
 @instead({"with": "async with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
 class Transaction:
-    """Operations on any resources, all or none: `async with cluster.transaction() as t`.
+    """An atomic group of writes: `async with cluster.transaction() as t`.
 
-    Nothing is sent before the body has ended, and nothing if that raises.
+    The operations are sent when the block ends, unless it raises.
     """
 
     def __init__(self, client: Client, timeout: Duration | None = None) -> None:
@@ -114,12 +117,21 @@ class Transaction:
         *args: P.args,
         **options: P.kwargs,
     ) -> Outcome[R]:
-        """Do an operation with all others: the method itself, and what it takes.
+        """Add an operation: write `t.do(counter.add, 1)`, not `t.do(counter.add(1))`.
 
-        Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
-        `value` once the transaction is done. It has to be a single command, and sees what those
-        before it do. The arguments count as they are now: they are copied by `copy.deepcopy`. One
-        that cannot be copied must not be changed before the body has ended.
+        Each operation sees the effects of earlier ones. Arguments are copied with
+        `copy.deepcopy()`; one that cannot be copied must stay unchanged until the block ends.
+
+        Args:
+            operation: A primitive's method that issues a single command.
+            *args: Its positional arguments.
+            **options: Its keyword arguments.
+
+        Returns:
+            An `Outcome` whose `value` is available after the commit.
+
+        Raises:
+            UsageError: The operation cannot be added, or the transaction is not open.
         """
         if type(operation) is partial:
             return self.do(operation.func, *operation.args, *args, **(operation.keywords | options))
@@ -141,7 +153,11 @@ class Transaction:
         return self._add((Outcome(method, given), operation, given, how))
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
-        """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
+        """Commit only if a grant is still held. Otherwise leaving the block raises `Fenced`.
+
+        Args:
+            grant: A lock grant, leadership term or queue task.
+        """
         for one in grant.values() if isinstance(grant, Mapping) else [grant]:
             kind: type = type(one)  # a named tuple is a description of a grant, not the grant
             if not (kind is tuple or hasattr(one, "fence")):

@@ -51,9 +51,12 @@ Work = Callable[[Conversation, Parameters], Awaitable[object]]
 
 
 class AdminApp:
-    """The page, metrics, health and status of a node. It must run in that node's event loop.
+    """An ASGI application that serves a node's web console, metrics, health and status.
 
-    `app.mount("/folkmoot", AdminApp(node))` puts it into FastAPI or Starlette.
+    Mount it in FastAPI or Starlette with `app.mount("/folkmoot", AdminApp(node))`.
+
+    Args:
+        node: The server. The application must run in the same event loop.
     """
 
     def __init__(self, node: Node) -> None:

@@ -86,7 +86,13 @@ class Response:
 
 
 class HttpServer:
-    """Serves an application at an address; with `credentials`, over TLS."""
+    """A small HTTP/1.1 server for an ASGI application.
+
+    Args:
+        app: The application.
+        address: The `host:port` to listen on.
+        credentials: TLS credentials, or `None` for plain HTTP.
+    """
 
     def __init__(self, app: Application, address: str, credentials: Credentials | None) -> None:
         self._app = app
@@ -98,7 +104,14 @@ class HttpServer:
         """Nothing protects it but that it listens on loopback."""
 
     async def run(self, *, task_status: TaskStatus[str]) -> None:
-        """Serve until cancelled; tell the URL at the start. Raises ConfigError before that."""
+        """Serve until cancelled. Start it with `url = await task_group.start(server.run)`.
+
+        Args:
+            task_status: Supplied by the task group. Receives the URL once the server is listening.
+
+        Raises:
+            ConfigError: The server cannot listen on the address.
+        """
         try:
             bound = await anyio.create_tcp_listener(
                 local_host=self._host, local_port=self._port, backlog=CONNECTIONS_MAX

@@ -12,7 +12,7 @@ from typing import NewType
 from folkmoot.core.errors import UsageError
 
 Duration = float | datetime.timedelta
-"""Seconds, or a timedelta: what every `timeout=` takes."""
+"""A number of seconds or a `timedelta`. Accepted for every timeout, TTL and delay."""
 
 
 DURATION_MAX_S = 1e9
@@ -63,14 +63,14 @@ ResourceId = NewType("ResourceId", int)
 
 
 class Consistency(enum.StrEnum):
-    """The guarantee of a read (dissertation §6.4)."""
+    """The consistency level of a read (Raft dissertation §6.4)."""
 
     LINEARIZABLE = "linearizable"
     """Sees every write that was acknowledged before the read began. Needs no clock. The default."""
     LEASE = "lease"
-    """As linearizable while clocks drift less than the configured bound; served without a round."""
+    """Linearizable if clock drift stays within the configured bound. Skips the quorum check."""
     SEQUENTIAL = "sequential"
-    """From any server; never behind this session's own writes, reads and events."""
+    """Served by any server. May be stale, but never older than what this session has seen."""
 
 
 def level(consistency: str) -> Consistency:
@@ -83,14 +83,11 @@ def level(consistency: str) -> Consistency:
 
 
 class ConnectionState(enum.StrEnum):
-    """The state of a client's session, as the client knows it."""
+    """The state of a session, as seen by its client."""
 
     CONNECTED = "connected"
     SUSPENDED = "suspended"
-    """No contact with a leader.
-
-    Whether grants are still owned is uncertain until the local deadline.
-    """
+    """Contact with the leader is lost. Grants end at the local deadline unless it is restored."""
     EXPIRED = "expired"
-    """The session has ended, or may have: every grant of it is lost."""
+    """The session has ended or may have ended. All its grants are lost."""
     CLOSED = "closed"

@@ -24,7 +24,7 @@ SECONDS = 60.0
 
 @attrs.frozen
 class Finding:
-    """A part of a resource for which no order was found."""
+    """A part of a resource for which no valid order of operations was found."""
 
     resource: Resource
     part: Part
@@ -32,12 +32,12 @@ class Finding:
 
     @property
     def title(self) -> str:
-        """Which part of which resource."""
+        """A heading that names the resource and the part."""
         label = self.part.label and f", {self.part.label}"
         return f"{self.resource.type_name} {self.resource.name!r}{label}"
 
     def sentences(self) -> Iterator[str]:
-        """Say what does not fit."""
+        """Iterate over sentences that describe the inconsistency."""
         result = self.result
         assert result.stuck is not None, f"{self.title} has an order"
         if result.verdict is Verdict.UNDECIDED:
@@ -55,12 +55,12 @@ class Finding:
 
 @attrs.define
 class Tally:
-    """The figures of one type of resource."""
+    """Call counts for one resource type."""
 
     resources: int = 0
     calls: int = 0
     checked: int = 0
-    """Calls whose answers a model has used."""
+    """Calls whose results were checked against a model."""
     unknown: int = 0
     """Calls whose outcome is unknown."""
     verdict: Verdict = Verdict.LINEARIZABLE
@@ -74,7 +74,7 @@ class Report:
     findings: list[Finding] = attrs.field(factory=list)
 
     def rows(self) -> list[dict[str, Any]]:
-        """Return the figures of each type, for a table."""
+        """Return one table row of counts for each resource type."""
         return [
             {"type": name, **attrs.asdict(tally)}
             | {"verdict": tally.verdict.name.lower() if tally.checked else "not checked"}
@@ -83,7 +83,7 @@ class Report:
 
     @property
     def verdict(self) -> Verdict:
-        """The worst of all. Where nothing could be checked, nothing is decided."""
+        """The worst verdict of any resource. Undecided if nothing could be checked."""
         verdicts = [tally.verdict for tally in self.tallies.values() if tally.checked]
         verdicts += [finding.result.verdict for finding in self.findings]
         return max(verdicts, default=Verdict.UNDECIDED)
@@ -96,9 +96,19 @@ def check(
     seconds: float = SECONDS,
     progress: Callable[[int], None] = lambda calls: None,
 ) -> Report:
-    """Check all resources, each for at most so many seconds of processor time.
+    """Check a recorded history against sequential models of the primitives.
 
-    Raises UsageError for arguments or answers of a shape that the primitive does not have.
+    Args:
+        history: The result of `read()`.
+        in_log_order: Also require the order of the log indexes that the servers reported.
+        seconds: The CPU time limit for each resource.
+        progress: Called with a number of calls as checking advances.
+
+    Returns:
+        The verdict, findings and counts.
+
+    Raises:
+        UsageError: A recorded argument or result is malformed.
     """
     report, done = Report(), 0
     for resource in history.resources:

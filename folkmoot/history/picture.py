@@ -35,7 +35,12 @@ td { border-top: 1px solid var(--line); }
 
 
 def picture(report: Report, notes: list[str]) -> str:
-    """Return a page of HTML with a drawing for each finding."""
+    """Return an HTML page with a diagram of each finding.
+
+    Args:
+        report: The result of `check()`.
+        notes: Remarks to include on the page.
+    """
     checked = sum(tally.checked for tally in report.tallies.values())
     legend = (
         "Each bar reaches from a call to its answer; one that fades has no answer. Green is the "

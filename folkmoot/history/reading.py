@@ -95,21 +95,29 @@ class _Client:
 
 @attrs.frozen
 class History:
-    """The resources of all clusters that were recorded, and what a reader should know of them."""
+    """The recorded calls, grouped by cluster and resource, with notes about the recording."""
 
     clusters: dict[str, list[Resource]]
     notes: list[str]
 
     @property
     def resources(self) -> list[Resource]:
-        """Those of all clusters."""
+        """The resources of all recorded clusters."""
         return [one for resources in self.clusters.values() for one in resources]
 
 
 def read(paths: Iterable[Path], skew_s: float | None = None) -> History:
-    """Read the files of one run. Raises UsageError, which names the line.
+    """Read the history files of one run.
 
-    `skew_s`: by how much the times of day of two machines may differ.
+    Args:
+        paths: The files written through `FOLKMOOT_HISTORY`.
+        skew_s: The maximum clock difference between hosts, in seconds.
+
+    Returns:
+        The combined history.
+
+    Raises:
+        UsageError: A file is invalid. The message gives the line.
     """
     reader = _Reader(skew_s)
     for path in paths:

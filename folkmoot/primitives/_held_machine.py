@@ -59,9 +59,13 @@ class HeldState(TypedDict):
 
 
 class HeldMachine(WatchedMachine):
-    """Who holds which part, and who waits for one.
+    """Base class of machines that grant units of a fixed capacity in FIFO order.
 
-    - The first who waits wants more than is free, or `_NEXT` is due.
+    - The first waiter wants more than is free, or a deadline to continue granting is due.
+
+    Args:
+        config: The resource's configuration.
+        size: The total capacity.
     """
 
     action = "lock"
@@ -72,7 +76,11 @@ class HeldMachine(WatchedMachine):
         self._grants = self.queue(size)
 
     def queue(self, size: int) -> GrantQueue:
-        """Make the queue of claims."""
+        """Return a new queue of claims.
+
+        Args:
+            size: The total capacity.
+        """
         return GrantQueue(size=size)
 
     # For subclasses
@@ -86,7 +94,19 @@ class HeldMachine(WatchedMachine):
         ttl_ms: int = 0,
         label: str = "",
     ) -> int:
-        """Take a part (returns the token), or wait for it (returns 0; a timeout of 0: do not)."""
+        """Grant units to the calling session, or queue its request.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+            timeout_ms: The longest wait. `None` means no limit; 0 does not queue.
+            part: Number of units.
+            ttl_ms: The grant's TTL, or 0 for none.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The fencing token, or 0 if nothing was granted yet.
+        """
         value = label.encode()
         if self._grants.inherited:
             claim = self._grants.adopt(context, request, part, value, ttl_ms)
@@ -116,14 +136,24 @@ class HeldMachine(WatchedMachine):
             self._end(context, claim)
 
     def eject(self, context: Context, claim: Claim, cause: str) -> None:
-        """End a claim against its owner's will, and tell the owner."""
+        """Forcibly end a claim and notify its owner.
+
+        Args:
+            context: The context of the current log entry.
+            claim: The holder or waiter to remove.
+            cause: The reason to report, such as `"evicted"`.
+        """
         self._grants.eject(context, claim, cause)
         if claim.token:
             self.freed(context, [claim], cause)
         self.grant_next(context)
 
     def grant_next(self, context: Context) -> None:
-        """Grant what is free to those who wait, in their order."""
+        """Grant free capacity to waiters in order.
+
+        Args:
+            context: The context of the current log entry.
+        """
         granted: list[Claim] = []
         while (claim := self._grants.grant_next(context)) is not None:
             granted.append(claim)
@@ -134,17 +164,32 @@ class HeldMachine(WatchedMachine):
             self.granted(context, granted)
 
     def granted(self, context: Context, claims: Sequence[Claim]) -> None:
-        """Tell subscribers who has come to hold a part."""
+        """Notify watchers of new holders.
+
+        Args:
+            context: The context of the current log entry.
+            claims: The affected claims.
+        """
         if self._subscriptions:
             self.tell(context, "granted", [party(context, claim) for claim in claims])
 
     def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
-        """Tell subscribers who holds nothing any more. Called before anything is granted."""
+        """Notify watchers of ended grants. Called before the capacity is granted again.
+
+        Args:
+            context: The context of the current log entry.
+            claims: The affected claims.
+            cause: The reason to report, such as `"evicted"`.
+        """
         if self._subscriptions:
             self.tell(context, "freed", [[claim.token for claim in claims], cause])
 
     def parties(self, context: QueryContext) -> HeldState:
-        """Say who holds what, who waits in which order, and since when."""
+        """Return the holders and waiters as plain data.
+
+        Args:
+            context: The context of the current log entry.
+        """
         grants = self._grants
         return {
             "time": context.time,
@@ -166,7 +211,15 @@ class HeldMachine(WatchedMachine):
     @command
     @frees
     def withdraw(self, context: Context, request: int) -> bool:
-        """End the session's claim, waiting or holding; False where there is none (any more)."""
+        """End one of the calling session's claims, whether waiting or holding.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+
+        Returns:
+            Whether the claim existed.
+        """
         claim = self._grants.find(context.session, request)
         if claim is not None:
             context.accept()
@@ -176,7 +229,15 @@ class HeldMachine(WatchedMachine):
     @command
     @frees
     def release(self, context: Context, token: int) -> None:
-        """Give back what is held under a token; the next are granted in this entry."""
+        """Release a grant and serve the next waiters in the same entry.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
         claim = self._held(context, token)
         context.accept()
         self._end(context, claim)
@@ -184,7 +245,16 @@ class HeldMachine(WatchedMachine):
     @command
     @frees
     def extend(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
-        """Let the session hold for so long from now on, and then be asked to give it back."""
+        """Replace a grant's TTL. When it expires, the holder is asked to release.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            ttl_ms: The new TTL, counted from now.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
         claim = self._held(context, token)
         if claim.until is not None:
             raise NotHeld(f"the holder of token {token} was asked to give it back")
@@ -302,13 +372,21 @@ class HeldMachine(WatchedMachine):
 
 
 class SharedMachine(HeldMachine):
-    """What several may hold parts of at a time."""
+    """A `HeldMachine` that allows several holders at once."""
 
     @command
     @frees
     @operates
     def evict(self, context: Context, token: int) -> bool:
-        """Take from its holder what is held under a token; False where nothing is."""
+        """Forcibly end a grant.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+
+        Returns:
+            Whether the grant existed.
+        """
         claim = self._grants.holders.get(token)
         if claim is not None:
             context.accept()
@@ -317,11 +395,21 @@ class SharedMachine(HeldMachine):
 
     @query
     def describe(self, context: QueryContext) -> HeldState:
-        """Say who holds what, who waits in which order, and since when."""
+        """Return the holders and waiters as plain data.
+
+        Args:
+            context: The context of the current log entry.
+        """
         return self.parties(context)
 
     def reduce(self, context: Context, token: int, part: int) -> None:
-        """Let the session keep only this part; what is free then goes to the next."""
+        """Shrink a grant and offer the freed units to waiters.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            part: Number of units to keep.
+        """
         claim = self._held(context, token)
         if part < claim.part:
             context.accept()

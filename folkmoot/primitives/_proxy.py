@@ -27,7 +27,7 @@ Args = TypeVarTuple("Args")
 
 
 class Proxy:
-    """One resource, as its type is used."""
+    """Base class of the client-side objects that represent a resource."""
 
     _waits_by: ClassVar[tuple[str, ...]] = ()
     """The methods with which `Cluster.wait_any` can wait for it, the usual one first."""

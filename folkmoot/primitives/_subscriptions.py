@@ -342,16 +342,16 @@ def _count_down(counts: dict[int, int], length: int) -> None:
 
 
 class SubscribedMachine(Machine):
-    """A machine that sessions subscribe to: what all those have in common.
+    """Base class of machines that sessions can subscribe to.
 
-    Where its retention is ENTRIES, each subscription is an item of the entry that made it.
+    With `Retention.ENTRIES`, each subscription is an item of the entry that created it.
     """
 
     keys_watched: ClassVar[Set[str] | None] = frozenset()
-    """Keys that can be watched beside EVERYTHING; None: any, and prefixes."""
+    """The keys that can be watched individually. `None` allows any key or prefix."""
 
     kinds_taken: ClassVar[Set[str]] = frozenset()
-    """Kinds of events that this class publishes to single sessions, and nobody else may."""
+    """Event kinds reserved for this class's messages to individual sessions."""
 
     def __init__(self, config: Mapping[str, object]) -> None:
         super().__init__(config)
@@ -363,7 +363,16 @@ class SubscribedMachine(Machine):
     @frees_if(lambda kind, text: (kind, text) == EVERYTHING)
     @needs("read")
     def subscribe(self, context: Context, kind: str, text: Key) -> int:
-        """Send the session what fits the filter, and happens after the index that this returns."""
+        """Subscribe the calling session to events that match a filter.
+
+        Args:
+            context: The context of the current log entry.
+            kind: The kind of filter: key or prefix.
+            text: The key or prefix.
+
+        Returns:
+            The log index after which events are delivered.
+        """
         session = context.session
         if self._subscriptions.is_new(session, kind, text):
             context.accept()
@@ -378,7 +387,16 @@ class SubscribedMachine(Machine):
     @frees
     @needs("read")
     def unsubscribe(self, context: Context, kind: str, text: str) -> bool:
-        """Stop that; say whether it was so."""
+        """Remove one of the calling session's filters.
+
+        Args:
+            context: The context of the current log entry.
+            kind: The kind of filter: key or prefix.
+            text: The key or prefix.
+
+        Returns:
+            Whether the filter existed.
+        """
         if not self._subscriptions.is_set(context.session, kind, text):
             return False
         context.accept()
@@ -388,8 +406,15 @@ class SubscribedMachine(Machine):
         return True
 
     def tell(self, context: Context, kind: str, payload: object = None) -> None:
-        """Publish an event to all who watch. It is worth a look at first whether anybody does, if
-        much is to be said.
+        """Publish an event to all watchers.
+
+        Args:
+            context: The context of the current log entry.
+            kind: The event's name.
+            payload: Plain data. If it is expensive to build, check for watchers first.
+
+        Raises:
+            UsageError: `kind` is reserved.
         """
         if kind in self.kinds_taken:
             raise UsageError(f"tell(..., {kind!r}): that is what {type(self).__name__} says itself")
@@ -405,7 +430,12 @@ class SubscribedMachine(Machine):
         return self._subscriptions.count(session)
 
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
-        """Take back the item of a `subscribe`: for `restore_item`."""
+        """Restore a retained subscription. Call it from `restore_item()`.
+
+        Args:
+            context: The context of the current log entry.
+            args: The arguments of the `subscribe` entry.
+        """
         kind, text = args
         self._subscriptions.restore_filter(context.session, kind, text, context.index)
 
@@ -423,21 +453,25 @@ class SubscribedMachine(Machine):
 
 
 class WatchedMachine(SubscribedMachine):
-    """A machine that tells who watches it what has changed; its state is kept as a whole.
+    """Base class of watchable machines whose state is snapshotted as a whole.
 
-    Define `state`, `load` and `is_empty`, and `tell` what has changed.
+    Implement `state()`, `load()` and `is_empty()`, and call `tell()` on each change.
     """
 
     def state(self) -> Any:
-        """Return the state as plain data: all but who watches."""
+        """Return the state as plain data, excluding subscriptions."""
         raise NotImplementedError(f"{type(self).__name__}.state")
 
     def load(self, data: Any) -> None:
-        """Take what `state` gave."""
+        """Restore the state.
+
+        Args:
+            data: The result of `state()`.
+        """
         raise NotImplementedError(f"{type(self).__name__}.load")
 
     def is_empty(self) -> bool:
-        """Whether the state is that of a new machine."""
+        """Return whether the state equals that of a new machine."""
         return False
 
     def snapshot(self) -> Any:

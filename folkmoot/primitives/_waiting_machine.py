@@ -126,9 +126,9 @@ class _Wants(WaitList[list[Any]]):
 
 
 class WaitingMachine(WatchedMachine):
-    """A machine with commands that are answered later.
+    """Base class of machines with commands that complete later.
 
-    Such a command takes a `request`. Where it is to wait, it calls `let_wait` and returns None.
+    Such a command takes a `request`. To defer its result, it calls `let_wait()` and returns `None`.
     """
 
     kinds_taken = frozenset({"done"})
@@ -140,8 +140,12 @@ class WaitingMachine(WatchedMachine):
     # For subclasses
 
     def let_wait(self, context: Context, request: int, wanted: Any = None) -> None:
-        """Let the calling session's request wait for its `answer`. What it wants, plain data, tells
-        it from others: see `answer_all`.
+        """Keep the calling session's request waiting until `answer()` completes it.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+            wanted: Plain data by which `answer_all()` can select the request.
         """
         self._waits.check_new(context.session, request)
         self._waits.check_room()
@@ -149,7 +153,16 @@ class WaitingMachine(WatchedMachine):
         self._waits.add(context.session, request, [context.time, wanted])
 
     def answer_now(self, context: Context, request: int, answer: T) -> tuple[T, int] | None:
-        """Return the answer to the calling session's request, which need not wait."""
+        """Complete the calling session's request without waiting.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+            answer: The result for the client, as plain data.
+
+        Returns:
+            The value that the command should return.
+        """
         if request >> NUMBER_BITS:  # else nothing changes
             if not context.lives(context.session, request):
                 return None
@@ -158,7 +171,14 @@ class WaitingMachine(WatchedMachine):
         return answer, context.index
 
     def answer(self, context: Context, session: int, request: int, answer: object) -> None:
-        """Answer a request that waits, if its session still wants it."""
+        """Complete a waiting request, if its session still wants it.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
+            request: The request number that the client chose.
+            answer: The result for the client, as plain data.
+        """
         self._waits.remove(session, request)
         if context.lives(session, request):
             context.fulfilled(session, request)
@@ -171,8 +191,13 @@ class WaitingMachine(WatchedMachine):
         return len(self._waits)
 
     def answer_all(self, context: Context, answer: object, wanted: object = None) -> None:
-        """Answer all that wait; or only those that `let_wait` was told this of, which costs as much
-        as there are of them.
+        """Complete all waiting requests, or a selection.
+
+        Args:
+            context: The context of the current log entry.
+            answer: The result for the client, as plain data.
+            wanted: Select the requests that passed this to `let_wait()`. The cost is proportional
+                to their number.
         """
         assert isinstance(self._waits, _Wants), "a subclass has a list of its own"
         found = [*(self._waits.all if wanted is None else self._waits.alike(wanted))]
@@ -181,17 +206,27 @@ class WaitingMachine(WatchedMachine):
             self.answer(context, session, request, answer)
 
     def absent(self, context: Context) -> list[tuple[int, int]]:
-        """Return the requests that wait and that nobody wants any more: their sessions have ended,
-        and `session_ended` is still to come.
+        """Return the waiting requests of ended sessions that `session_ended()` has yet to remove.
+
+        Args:
+            context: The context of the current log entry.
         """
         context.worked(len(self._waits))
         return [one for one in self._waits.all if not context.lives(*one)]
 
     def gone(self, context: Context) -> None:
-        """Some wait no longer: they have withdrawn, or their session has ended."""
+        """React to waiters that withdrew or whose sessions ended. Override it as needed.
+
+        Args:
+            context: The context of the current log entry.
+        """
 
     def waiters(self, context: QueryContext) -> WaitersState:
-        """Return who waits, for `describe`."""
+        """Return the waiters as plain data, for `describe()`.
+
+        Args:
+            context: The context of the current log entry.
+        """
         first = [
             (session, context.client_name(session), since)
             for (session, _), (since, _) in islice(self._waits.all.items(), LISTED_MAX)
@@ -204,7 +239,15 @@ class WaitingMachine(WatchedMachine):
     @frees
     @needs("read")
     def withdraw(self, context: Context, request: int) -> bool:
-        """Take back a request; say whether it was still waiting."""
+        """Withdraw one of the calling session's requests.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+
+        Returns:
+            Whether it was still waiting.
+        """
         if (context.session, request) not in self._waits.all:
             return False
         context.accept()
@@ -227,10 +270,14 @@ class WaitingMachine(WatchedMachine):
             self.gone(context)
 
     def waits(self) -> Iterator[list[Any]]:
-        """Go through all that wait, as plain data, for `state`."""
+        """Iterate over the waiting requests as plain data, for `state()`."""
         return ([*key, *wanted] for key, wanted in self._waits.all.items())
 
     def load_waits(self, data: list[Any]) -> None:
-        """Take what `waits` gave."""
+        """Restore the waiting requests.
+
+        Args:
+            data: The items that `waits()` produced.
+        """
         for session, request, *wanted in data:
             self._waits.add(session, request, wanted)

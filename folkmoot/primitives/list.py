@@ -119,7 +119,7 @@ class List(Proxy, Generic[V]):
         """Add several values to the end of the list atomically.
 
         Args:
-            values: The values to add.
+            values: Up to 1,000 values.
             **options: Write options: `fence` and `timeout`.
 
         Returns:

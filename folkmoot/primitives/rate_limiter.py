@@ -148,7 +148,7 @@ class RateLimiter(Proxy):
         return 0.0
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the limiter's state, including the number of permits available now.
+        """Return `{"available": n}`, the number of permits available now.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.

@@ -58,10 +58,26 @@ def open(
     tls: str | os.PathLike[str] = "",
     token: str = "",
 ) -> Cluster:
-    """Describe a cluster, as `folkmoot.open` does, for all threads of this process.
+    """Create a blocking cluster client that all threads can share.
 
-    It starts with its first use, and is closed by `with`, by `close()`, or when the program ends.
-    So it may stand in a module: workers that are forked later have sessions of their own.
+    It starts on first use, and is closed by `with`, by `close()` or at exit. It is safe to create
+    at import time: each forked worker opens its own session. See `folkmoot.open()` for the
+    defaults.
+
+    Args:
+        url: A cluster URL, `memory://` or a data directory.
+        machines: Custom state machines for an embedded server.
+        config: Client settings.
+        name: The client name that others see in holder and waiter lists.
+        tls: The directory with the client's certificates.
+        token: A `CLUSTER:SECRET` token to use instead of a client certificate.
+
+    Returns:
+        The cluster, not yet started.
+
+    Raises:
+        UsageError: An argument is invalid.
+        ConfigError: An environment variable or the token is invalid.
     """
     return Cluster(
         _opening.open(url, machines=machines, config=config, name=name, tls=tls, token=token)

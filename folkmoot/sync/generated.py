@@ -1756,7 +1756,7 @@ class List(Proxy[_list.List[V]], Generic[V]):
         """Add several values to the end of the list atomically.
 
         Args:
-            values: The values to add.
+            values: Up to 1,000 values.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -2295,7 +2295,7 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
         self._run(lambda: self._async.acquire_nowait(count))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
-        """Return the limiter's state, including the number of permits available now.
+        """Return `{"available": n}`, the number of permits available now.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.

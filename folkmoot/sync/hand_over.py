@@ -11,7 +11,7 @@ from folkmoot.sync.proxy import ClusterBase
 
 @instead({"async with": "with cluster.hand_over() as offer:"})
 class HandOver:
-    """`with cluster.hand_over() as offer`: in its body the offer is to be written down."""
+    """The context manager of `Cluster.hand_over()`. Save the offer that it yields in the block."""
 
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster

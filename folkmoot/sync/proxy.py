@@ -190,7 +190,11 @@ class ClusterBase:
         return thread.run(call, is_interruptible=False)
 
     def start(self) -> Self:
-        """Start to connect now, and not with the first operation. Does not wait for the network."""
+        """Start connecting now instead of on first use. Does not wait for a connection.
+
+        Returns:
+            This cluster.
+        """
 
         async def nothing() -> None: ...
 
@@ -198,9 +202,9 @@ class ClusterBase:
         return self
 
     def close(self) -> None:
-        """Close the session, so that its locks are released, then stop everything. Idempotent.
+        """Close the session, release its grants and stop any embedded server. Idempotent.
 
-        Without this, it is closed when the program ends, or when nobody has this object any more.
+        This also happens at exit, and when the object is garbage collected.
         """
         process = thread.this_process()
         if self._session.process is not process and self._session.cluster.is_embedded:
@@ -227,7 +231,7 @@ class ClusterBase:
 
     @property
     def state(self) -> ConnectionState:
-        """What is known of the session."""
+        """The current state of the connection and session."""
         return self.session().cluster.state
 
     def __repr__(self) -> str:
@@ -318,7 +322,7 @@ class Reader(Generic[A, T]):
         self.close()
 
     def close(self) -> None:
-        """End it, from any thread; one that waits in it finds it exhausted. Idempotent."""
+        """Close the reader from any thread, and end any iteration. Idempotent."""
         reader: Any = self._async
         if self._process is thread.this_process():  # a fork holds nothing of its parent's
             self._cluster.clean_up(lambda: reader.__aexit__(None, None, None))
@@ -337,11 +341,18 @@ class Reader(Generic[A, T]):
         return got[0]
 
     def get(self, *, timeout: Duration | None = None) -> T:
-        """Return the next one, waiting for it, at most for `timeout`; then OperationTimeout.
+        """Wait for the next item.
 
-        Nothing is lost by that: the next read goes on where this one was. A reader that has to
-        ask the cluster what is there waits for the answer, up to a second however short the
-        timeout. Raises ClosedError where it was closed.
+        Args:
+            timeout: Seconds to wait. `None` means no limit. A reader that must query the cluster
+                can take up to a second, even with a shorter timeout.
+
+        Returns:
+            The next event or message.
+
+        Raises:
+            OperationTimeout: The timeout expired. No item is lost.
+            ClosedError: The reader is closed.
         """
         timeout_s = None if timeout is None else seconds(timeout)
 

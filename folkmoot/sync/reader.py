@@ -19,73 +19,85 @@ V = TypeVar("V")
 
 
 class Watch(Reader[_watch.Watch[C], C], Generic[C]):
-    """An iterator over what happens to a resource, to be entered with `with`.
+    """An iterator over a resource's changes.
 
-        with flags.watch() as changes:
-            for change in changes: ...
+    ```python
+    with flags.watch() as changes:
+        for change in changes:
+            print(change)
+    ```
 
-    One thread reads at a time; another one may `close` it.
+    Only one thread can read at a time. Any thread can call `close()`.
     """
 
     @property
     def revision(self) -> int:
-        """The reader gets every change after this index. 0 until the watch is entered."""
+        """The revision after which changes are delivered. 0 until the watch is entered."""
         return self._async.revision
 
 
 class StateChanges(Reader[observers.StateChanges, StateChange]):
-    """Changes of the connection's state, in order, from the moment of entering on."""
+    """An iterator over connection state changes, starting when it is entered."""
 
 
 class Messages(Reader[topic.Messages[V], TopicItem[V]], Generic[V]):
-    """A live reader of a topic. One thread reads at a time."""
+    """A subscription to a topic. Only one thread can read at a time."""
 
     @property
     def revision(self) -> int:
-        """Everything up to this revision has been read: for `since=` another time."""
+        """The revision read so far. Pass it as `since=` to resume later."""
         return self._async.revision
 
 
 @attrs.frozen
 class Delivery(Message[V], Generic[V]):
-    """A message that a cursor has delivered."""
+    """A message delivered through a durable cursor."""
 
     _cluster: ClusterBase = attrs.field(repr=False, eq=False)
     _async: topic.Delivery[V] = attrs.field(repr=False, eq=False, alias="counterpart")
 
     @property
     def fence(self) -> tuple[int, int]:
-        """For `fence=message`: the write is refused if the cursor was lost since this came."""
+        """The fence for `fence=message`, which rejects a write once the cursor has been lost."""
         return self._async.fence
 
     def ack(self) -> None:
-        """Acknowledge it, and all before it: they will not come again.
+        """Acknowledge this message and all earlier ones.
 
-        Raises NotHeld (not applied) where another consumer has the cursor by now.
+        Raises:
+            NotHeld: The consumer has lost the cursor since this message was delivered.
         """
         self._cluster.run(self._async.ack)
 
 
 class Consumer(Reader[topic.Consumer[V], Delivery[V] | Resync[Gap]], Generic[V]):
-    """The reader of a durable cursor. One thread reads at a time.
+    """The reader of a durable cursor, returned by `Topic.cursor()`.
 
-    When the session is lost the cursor is claimed anew, behind those who stand by, and reading goes
-    on from what was acknowledged. The code that reads is not stopped: what it does may happen
-    twice, and an acknowledgement that came too late is refused.
+    Only one thread can read at a time. After session expiry, the consumer queues behind any standby
+    consumers and resumes from the last acknowledgement. Your code is not interrupted, so a message
+    can be processed twice. A late acknowledgement is rejected.
     """
 
     @property
     def token(self) -> int:
-        """The fencing token of being the cursor's consumer."""
+        """The fencing token of this consumer's grant on the cursor."""
         return self._async.token
 
     @property
     def fence(self) -> tuple[int, int]:
-        """(resource id, token): `fence=messages` hands it to a write of the toolkit."""
+        """The `(resource ID, token)` pair used when you pass `fence=messages` to a write."""
         return self._async.fence
 
     def acknowledge(self, revision: int, token: int | None = None) -> None:
-        """Acknowledge all messages up to a revision. Raises NotHeld as `Delivery.ack` does."""
+        """Acknowledge all messages up to a revision.
+
+        Args:
+            revision: The last revision to acknowledge.
+            token: Acknowledge only if this is still the consumer's fencing token.
+
+        Raises:
+            NotHeld: The consumer has lost the cursor.
+        """
         self._run(lambda: self._async.acknowledge(revision, token))
 
     def _item(self, item: Any) -> Any:

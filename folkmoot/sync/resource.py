@@ -14,7 +14,7 @@ Args = TypeVarTuple("Args")
 
 
 class ResourceHandle(Proxy[resource.ResourceHandle]):
-    """One named resource: commands and queries are the methods of its machine."""
+    """A handle for calling a state machine's commands and queries. See `Cluster.resource()`."""
 
     @overload
     def command(
@@ -39,11 +39,22 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
     ) -> Any:
-        """Issue a command, a method of the machine or its name, and return its answer.
+        """Run a command. Without a timeout, it waits for as long as the session lasts.
 
-        Without a timeout it waits through changes of leader for as long as the session lives.
-        Raises OperationTimeout (not applied), OutcomeUnknown (it may be applied), CommandError as
-        the machine answered, SessionExpired (not applied).
+        Args:
+            operation: The machine's method, or its name.
+            *args: The operation's arguments, as plain data.
+            timeout: Seconds to wait for the response. `None` means no limit.
+            fence: A grant that must still be held when the command is applied.
+
+        Returns:
+            The command's result.
+
+        Raises:
+            CommandError: The machine rejected the command.
+            OperationTimeout: The timeout expired before the command was sent.
+            OutcomeUnknown: The command was sent, but the timeout or session expired first.
+            SessionExpired: The session expired and the command was not applied.
         """
         return self._run(
             lambda: self._async.command(operation, *args, timeout=timeout, fence=fence)
@@ -75,7 +86,22 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         at_least: int = 0,
         timeout: Duration | None = None,
     ) -> tuple[Any, int]:
-        """Read: return the answer and the log index at which it was evaluated."""
+        """Run a read-only query.
+
+        Args:
+            operation: The machine's method, or its name.
+            *args: The operation's arguments, as plain data.
+            consistency: The consistency level.
+            at_least: The oldest revision that the result may reflect.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The result and the log index at which it was evaluated.
+
+        Raises:
+            CommandError: The machine rejected the query.
+            OperationTimeout: The timeout expired.
+        """
         return self._run(
             lambda: self._async.query(
                 operation, *args, consistency=consistency, at_least=at_least, timeout=timeout

@@ -24,9 +24,9 @@ R = TypeVar("R")
 
 @instead({"async with": "with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
 class Transaction:
-    """Operations on any resources, all or none: `with cluster.transaction() as t`.
+    """An atomic group of writes: `with cluster.transaction() as t`.
 
-    Nothing is sent before the body has ended, and nothing if that raises.
+    The operations are sent when the block ends, unless it raises.
     """
 
     def __init__(self, cluster: ClusterBase, timeout: Duration | None) -> None:
@@ -36,12 +36,21 @@ class Transaction:
         """Those of which it has an operation, such as `release`."""
 
     def do(self, operation: Callable[P, R], *args: P.args, **options: P.kwargs) -> Outcome[R]:
-        """Do an operation with all others: the method itself, and what it takes.
+        """Add an operation: write `t.do(counter.add, 1)`, not `t.do(counter.add(1))`.
 
-        Not `t.do(counter.add(1))`, but `t.do(counter.add, 1)`. What it returns is the outcome's
-        `value` once the transaction is done. It has to be a single command, and sees what those
-        before it do. The arguments count as they are now: they are copied by `copy.deepcopy`. One
-        that cannot be copied must not be changed before the body has ended.
+        Each operation sees the effects of earlier ones. Arguments are copied with
+        `copy.deepcopy()`; one that cannot be copied must stay unchanged until the block ends.
+
+        Args:
+            operation: A primitive's method that issues a single command.
+            *args: Its positional arguments.
+            **options: Its keyword arguments.
+
+        Returns:
+            An `Outcome` whose `value` is available after the commit.
+
+        Raises:
+            UsageError: The operation cannot be added, or the transaction is not open.
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
@@ -54,7 +63,11 @@ class Transaction:
         return outcome
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:
-        """Do nothing unless this lock, leadership or job is still held: else Fenced is raised."""
+        """Commit only if a grant is still held. Otherwise leaving the block raises `Fenced`.
+
+        Args:
+            grant: A lock grant, leadership term or queue task.
+        """
         self._async.require(grant)
 
     def __enter__(self) -> Self:

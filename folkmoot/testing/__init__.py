@@ -38,10 +38,20 @@ def simulate(
     seed: int = 0,
     machines: Sequence[type[Machine]] = (),
 ) -> T:
-    """Run `function(simulation)` with a simulated cluster, in virtual time; return what it returns.
+    """Run a test against a simulated cluster in virtual time.
 
-    `machines` are of your own. What it raises has a note that tells what happened to the cluster
-    and its clients.
+    An exception from the test propagates with a note that lists the injected faults.
+
+    Args:
+        function: An async function that takes the `Simulation`.
+        seed: The seed for scheduling and faults. Reuse it to replay a run.
+        machines: Custom state machines for the servers.
+
+    Returns:
+        The function's return value.
+
+    Raises:
+        TimeoutError: The test ran for more than an hour of virtual time.
     """
 
     async def run() -> T:

@@ -49,13 +49,14 @@ class _Accepted(BaseException):
 
 
 class MachineHarness:
-    """One machine, driven directly, that is held to the contract of machines at each step.
+    """Drives one state machine directly and checks its contract at every step.
 
-    Its own attributes are those of the context, which it is: `index`, `time` and `session` are
-    those of the last entry. What must hold of every machine fails as an AssertionError that says
-    what it is about: that arguments, answers, events and snapshots are plain data; that queries,
-    and commands that are refused, change nothing; that what is retained is what is needed; that a
-    machine which was restored is the same as before.
+    It raises `AssertionError` if arguments, results, events or snapshots are not plain data, if a
+    query or rejected command changes state, if the wrong items are retained, or if a restored
+    machine differs from the original.
+
+    The harness is also the machine's `Context`. Its `index`, `time` and `session` are those of the
+    last entry.
     """
 
     def __init__(
@@ -65,16 +66,21 @@ class MachineHarness:
         *,
         thorough: bool = True,
     ) -> None:
-        """Make a machine. Unless `thorough`, its state is compared only at a restart: for large
-        ones.
+        """Create the machine.
+
+        Args:
+            kind: The state machine's class.
+            config: The resource's configuration.
+            thorough: Compare state at every step. If false, compare only on `restart()`, which is
+                faster for large states.
         """
         self.kind = kind
         self.version = kind.type_version
-        """As if all members knew the newest one. A lower one shows what old entries do."""
+        """The active machine version. Lower it to test how older entries are applied."""
         self.epoch = 0
-        """Raise it, and `index`, to see what the machine does in a restored cluster."""
+        """Increase this and `index` to simulate a restored cluster."""
         self.overdue: set[int] = set()
-        """Sessions that have been silent for long."""
+        """The sessions for which `is_overdue()` returns true."""
         self.thorough = thorough
         self.log = MachineLog(kind)
         self.config = dict(config or {})
@@ -90,9 +96,18 @@ class MachineHarness:
         self._is_trying = False
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:
-        """Apply a command, named by the machine's method or as text, as an entry of its own.
+        """Apply a command as one log entry.
 
-        Raises the CommandError that it answers.
+        Args:
+            session: The session ID.
+            operation: The machine's method, or its name.
+            *args: The operation's arguments.
+
+        Returns:
+            The command's result.
+
+        Raises:
+            CommandError: The machine rejected the command.
         """
         name = getattr(operation, "__name__", operation)
         self.index += 1
@@ -117,7 +132,16 @@ class MachineHarness:
         return answer
 
     def query(self, session: int, operation: Any, *args: Any) -> Any:
-        """Ask a query, named likewise."""
+        """Run a query.
+
+        Args:
+            session: The session ID.
+            operation: The machine's method, or its name.
+            *args: The operation's arguments.
+
+        Returns:
+            The query's result.
+        """
         name = getattr(operation, "__name__", operation)
         self.session = session
         before = self.digest()
@@ -127,7 +151,11 @@ class MachineHarness:
             assert self.digest() == before, f"the query {name}{args} changed the state"
 
     def advance(self, milliseconds: int) -> None:
-        """Let log time pass: one entry per moment at which something is due, in order."""
+        """Advance log time and fire due deadlines in order, with one entry for each due time.
+
+        Args:
+            milliseconds: The amount of log time.
+        """
         end = self.time + milliseconds
         while self.deadlines and min(self.deadlines.values()) <= end:
             self.index += 1
@@ -140,14 +168,23 @@ class MachineHarness:
         self.time = end
 
     def end(self, session: int) -> None:
-        """End a session, as one entry."""
+        """End a session in one log entry.
+
+        Args:
+            session: The session ID.
+        """
         self.index += 1
         self.session = 0
         self.ended.add(session)
         self.machine.session_ended(self, session)
 
     def hand_over(self, session: int, heir: int) -> None:
-        """Have another session take over what one holds, for 50 ms if nobody asks for it."""
+        """Transfer a session's grants, reserving them for 50 ms.
+
+        Args:
+            session: The session ID.
+            heir: The receiving session.
+        """
         self.index += 1
         self.session = 0
         self.machine.session_offered(self, session)
@@ -156,12 +193,23 @@ class MachineHarness:
         self.machine.hand_over(self, session, heir, self.time + 50)
 
     def cut(self, session: int) -> bool:
-        """Cut a session's subscriptions, as a server does for one that does not read."""
+        """Remove a session's subscriptions, as a server does for a slow reader.
+
+        Args:
+            session: The session ID.
+
+        Returns:
+            Whether it had any.
+        """
         self.session = 0
         return self.machine.cut_subscriptions(self, session)
 
     def restart(self) -> None:
-        """Go on with a new machine, restored from what of this one survives a compaction."""
+        """Replace the machine with one restored from its compacted state.
+
+        Raises:
+            AssertionError: The restored machine differs from the original.
+        """
         before = self.digest(always=True)
         if self.kind.retention is Retention.STATE:
             data = pack(self.machine.snapshot())
@@ -182,14 +230,18 @@ class MachineHarness:
         assert self.digest(always=True) == before, "the restored machine is another one"
 
     def digest(self, *, always: bool = False) -> bytes:
-        """Return all that the machine is, as bytes; nothing where nobody is thorough."""
+        """Return the machine's state as bytes, or empty bytes if `thorough` is off.
+
+        Args:
+            always: Compute it even if `thorough` is off.
+        """
         if not (self.thorough or always):
             return b""
         parts = [sorted(self.deadlines.items()), len(self.events), self.log.items()]
         return pack([self.machine.snapshot(), *parts])
 
     def take(self) -> list[Event]:
-        """Return what was told to sessions that live, since the last time."""
+        """Return the events published to live sessions since the last call."""
         taken, self.events = self.events, []
         return taken
 
@@ -404,16 +456,27 @@ def check_machine(
     previous: type[Machine] | None = None,
     twins: type[MachineTwins] = MachineTwins,
 ) -> str:
-    """Take a machine through a random history, and compare it with one that is restored on the way.
+    """Run random commands on a machine and compare it with a repeatedly restored copy.
 
-    `operations(random, number)` returns commands with their arguments, of which one is done next;
-    `number` is one that a command has answered lately, such as a token. Queries among them, and all
-    that need no arguments, are asked before and after each restore.
+    A machine with a version above 1 is also tested across the activation of that version.
 
-    Returns a digest of all that it has answered and told: the same under any PYTHONHASHSEED, unless
-    it looks at the order of a set. With `previous`, an earlier version of the machine, it must do
-    what that one does for as long as the new version is not in force. A machine whose version is
-    above 1 also goes through short histories in which that version comes into force.
+    Args:
+        kind: The state machine's class.
+        operations: A function of `(random, number)` that returns candidate operations with their
+            arguments. `number` is a recent result, such as a token. Queries among them, and all
+            queries without arguments, run before and after each restore.
+        config: The resource's configuration.
+        steps: Number of steps.
+        seed: The random seed.
+        previous: An earlier version of the machine. The two must agree until the new version is
+            active.
+        twins: The class that drives and compares the two copies.
+
+    Returns:
+        A digest of all results and events. It should not depend on `PYTHONHASHSEED`.
+
+    Raises:
+        AssertionError: The machine violated its contract.
     """
     history = _History(twins(kind, config, previous), operations, Random(seed))
     digest = history.run(steps, seed)

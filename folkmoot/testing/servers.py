@@ -14,7 +14,7 @@ READY_S = 30.0
 
 
 class Servers:
-    """Three servers (or as many as were asked for)."""
+    """A local cluster of real server processes, started by `three_servers()`."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -22,24 +22,28 @@ class Servers:
 
     @property
     def url(self) -> str:
-        """What `folkmoot.open` takes."""
+        """The URL to pass to `folkmoot.open()`."""
         return self._cluster.url
 
     def kill_leader(self) -> int:
-        """End the server that leads with SIGKILL; return its number. `restart` starts it again."""
+        """Kill the leader with SIGKILL. Use `restart()` to start it again.
+
+        Returns:
+            Its node ID.
+        """
         number = self._ready()
         self._cluster.server(number).kill()
         self._killed.add(number)
         return number
 
     def restart(self) -> None:
-        """Start those that do not run, and wait until the cluster serves."""
+        """Start any stopped servers and wait until the cluster is available."""
         self._cluster.start()
         self._killed.clear()
         self._ready()
 
     def clean(self) -> None:
-        """Make it as if it were new: all run, and there are no resources."""
+        """Start any stopped servers and delete all resources."""
 
         async def delete_all() -> None:
             async with folkmoot.open(self.url) as cluster:
@@ -58,9 +62,14 @@ class Servers:
 
 @contextmanager
 def three_servers(count: int = 3, *, machines: Sequence[str] = ()) -> Iterator[Servers]:
-    """Start servers on free ports, with their data in a temporary directory, and end them.
+    """Run a temporary cluster on free ports for the duration of a `with` block.
 
-    `machines`: of your own, each as "module:Class".
+    Args:
+        count: Number of servers.
+        machines: Custom state machines, each as `"module:Class"`.
+
+    Yields:
+        The running servers.
     """
     with local_cluster(nodes=count, port=0, machines=machines) as cluster:
         cluster.start()

@@ -14,25 +14,25 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class ClientStats:
-    """What a client has done, and what is under way. All counts begin with the client."""
+    """A client's current activity, and its totals since it was created."""
 
     state: ConnectionState
     session: int
-    """The session's id; 0: there is none."""
+    """The session ID, or 0 if there is no session."""
     server: str
-    """Where it is connected, or connecting to; empty: nowhere."""
+    """The address that the client is connected or connecting to, or an empty string."""
     commands: int
-    """How many commands were issued."""
+    """Number of commands issued."""
     waiting: int
-    """How many of them wait to be sent: many of them mean that no server takes them."""
+    """Number of operations not yet sent. A large value means that no server is accepting them."""
     in_flight: int
-    """How many were sent and have no answer yet."""
+    """Number of operations sent and awaiting a response."""
     resources: int
-    """How many resources it has open."""
+    """Number of open resources."""
     held: int
-    """How many locks and leaderships it holds."""
+    """Number of grants held."""
     sessions_lost: int
-    """How many sessions have ended against its will, with all that they held."""
+    """Number of sessions that ended without the client closing them."""
     connection_attempts: int
 
 

@@ -53,7 +53,7 @@ class Bound(Protocol):
 
 @attrs.frozen
 class Between:
-    """A number from `least` to `most`, both included."""
+    """An `Annotated` constraint: a number from `least` to `most`, inclusive."""
 
     least: int
     most: int
@@ -66,7 +66,10 @@ class Between:
 
 @attrs.frozen
 class Size:
-    """Text or bytes of at most `most` bytes, or as many as the limit of that name says."""
+    """An `Annotated` constraint: a string or bytes of at most `most` bytes.
+
+    `most` is a number or the name of a cluster limit.
+    """
 
     most: int | str
     least: int = 0
@@ -81,7 +84,7 @@ class Size:
 
 @attrs.frozen
 class Count:
-    """A list or dict of at most so many elements."""
+    """An `Annotated` constraint on the maximum length of a list or dict."""
 
     most: int
     kinds: ClassVar[frozenset[type]] = frozenset({list, dict})
@@ -458,12 +461,12 @@ def operation_of(owner: str, function: Callable[..., object]) -> Operation:
 
 
 Key = Annotated[str, Size("key_bytes_max")]
-"""A key, or what keys are looked up by."""
+"""A key or prefix, limited to `key_bytes_max` bytes."""
 Value = Annotated[bytes, Size("value_bytes_max")]
-"""A value or a message."""
+"""An encoded value or message, limited to `value_bytes_max` bytes."""
 Milliseconds = Annotated[int, Between(0, DURATION_MAX_MS)]
 """A duration in log time."""
 Index = Annotated[int, Between(0, INDEX_MAX)]
 """The index of an entry: a revision, a version, a token."""
 Request = Annotated[int, Between(1, INDEX_MAX)]
-"""A number that a client chose for one of its claims."""
+"""The number that a client assigned to one of its requests."""
