@@ -59,76 +59,73 @@ validation:
 
 nav:
   - Home: index.md
-  - Use:
+  - Start:
       - getting-started.md
-      - security.md
-      - access.md
-      - encryption.md
-      - guarantees.md
-      - evidence.md
-      - recipes.md
-      - transactions.md
-      - restarts.md
-      - waiting.md
-      - explain.md
+      - concepts.md
+      - Examples: examples/index.md
+  - Guides:
+      - timeouts.md
+      - fencing.md
       - threads.md
       - frameworks.md
-      - fencing.md
+      - transactions.md
+      - restarts.md
+      - recipes.md
       - testing.md
-      - histories.md
-      - observing.md
-      - command-line.md
-      - configuration.md
       - machines.md
+      - Migration:
+          - comparison.md
+          - moving/redis.md
+          - moving/etcd.md
+          - moving/kazoo.md
+          - moving/celery-beat.md
   - Primitives:
+      - primitives/index.md
+      - primitives/serialization.md
       - primitives/lock.md
-      - primitives/map.md
-      - primitives/election.md
-      - primitives/counter.md
-      - primitives/topic.md
-      - primitives/queue.md
       - primitives/read_write_lock.md
-      - primitives/schedule.md
       - primitives/semaphore.md
-      - primitives/value.md
-      - primitives/set.md
-      - primitives/list.md
-      - primitives/sorted_map.md
-      - primitives/multi_map.md
-      - primitives/counter_map.md
-      - primitives/tree.md
+      - primitives/rate_limiter.md
+      - primitives/election.md
       - primitives/group.md
       - primitives/registry.md
+      - primitives/queue.md
+      - primitives/schedule.md
+      - primitives/topic.md
       - primitives/latch.md
       - primitives/barrier.md
       - primitives/double_barrier.md
+      - primitives/map.md
+      - primitives/sorted_map.md
+      - primitives/multi_map.md
+      - primitives/counter_map.md
+      - primitives/set.md
+      - primitives/list.md
+      - primitives/tree.md
+      - primitives/value.md
+      - primitives/counter.md
       - primitives/id_generator.md
-      - primitives/rate_limiter.md
-  - Operate:
+  - Operations:
       - deploy.md
-      - operations.md
-      - page.md
+      - members.md
+      - backup.md
+      - upgrading.md
+      - security.md
+      - access.md
+      - encryption.md
+      - Threat model: threat-model.md
       - monitoring.md
       - capacity.md
-      - Threat model: threat-model.md
-      - members.md
-      - upgrading.md
-  - Moving here:
-      - moving/kazoo.md
-      - moving/redis.md
-      - moving/etcd.md
-      - moving/celery-beat.md
-      - comparison.md
-  - Examples: examples/index.md
+      - troubleshooting.md
   - Reference:
-      - reference/cluster.md
-      - reference/primitives.md
-      - reference/threads.md
-      - reference/testing.md
-      - reference/machines.md
-      - reference/settings.md
-      - reference/errors.md
-  - Contribute:
+      - guarantees.md
+      - limits.md
+      - configuration.md
+      - command-line.md
+      - evidence.md
+      - changelog.md
+      - API: reference/index.md
+  - Contributors:
       - contributing.md
       - architecture.md
       - Internals:
@@ -138,12 +135,10 @@ nav:
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md
+          - internals/adding.md
           - internals/simulation.md
           - internals/programs.md
           - internals/faults.md
           - internals/fuzzing.md
           - internals/mutation-testing.md
-          - internals/adding.md
-          - internals/known-bugs.md
-      - Decisions: decisions/README.md
-      - changelog.md
+      - decisions.md

@@ -65,8 +65,8 @@ def test_a_primitive_is_complete(machine: type[Machine]) -> None:
     for name in vars(proxy).keys() - {"configuration"}:  # that one is for `Cluster` alone
         if not name.startswith("_") and callable(getattr(proxy, name)):
             assert re.search(rf"\b{name}\b", page), f"docs/primitives/{kind}.md lacks {name}()"
-    index = (ROOT / "docs" / "index.md").read_text(encoding="utf-8")
-    assert f"primitives/{kind}.md" in index, f"docs/index.md has no link to {kind}.md"
+    index = (ROOT / "docs" / "primitives" / "index.md").read_text(encoding="utf-8")
+    assert f"({kind}.md)" in index, f"docs/primitives/index.md has no link to {kind}.md"
 
 
 @each_machine
