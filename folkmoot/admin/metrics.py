@@ -39,11 +39,11 @@ PLAIN = (
     Plain("is_drained", "drained", "1 while an operator has drained this server."),
     Plain("term", "term", "Raft's term. It rises with each election."),
     Plain("commit_index", "commit_index", "The last entry that this server knows to be committed."),
-    Plain("applied_index", "applied_index", "The last entry that it has applied."),
+    Plain("applied_index", "applied_index", "The last entry that this server has applied."),
     Plain(
         "entries_applied_total",
         "loop.entries_applied",
-        "About one for each write; a start applies the log again.",
+        "Log entries applied, including those replayed at startup.",
     ),
     Plain("sessions", "sessions", "Open sessions in the cluster."),
     Plain("sessions_lost_total", "sessions_lost", "Sessions that expired while this server led."),
@@ -53,57 +53,51 @@ PLAIN = (
         "Watchers that fell behind and missed events, while this server led.",
     ),
     Plain("resources", "resources", "Resources in the cluster."),
-    Plain("resources_broken", "broken", "Resources whose machine has failed."),
-    Plain("resources_differing", "differing", "Resources that are not the same on another member."),
+    Plain("resources_broken", "broken", "Resources whose state machine has failed."),
+    Plain("resources_differing", "differing", "Resources that differ between members."),
     Plain(
-        "connections", "connections", "Clients connected to this server, with the one that asks."
+        "connections", "connections", "Client connections to this server, including this request."
     ),
-    Plain("connections_limit", "connections_max", "How many it takes at most."),
+    Plain("connections_limit", "connections_max", "Maximum number of client connections."),
     Plain(
         "access_denied_total",
         "access_denied",
         "Connections and operations that this server denied on arrival, by a rule or a token.",
     ),
-    Plain("reads_waiting", "loop.reads_waiting", "Reads that have no answer yet."),
-    Plain(
-        "commands_waiting_bytes", "loop.commands_waiting_bytes", "Commands that have no answer yet."
-    ),
-    Plain("late_turns_total", "late_turns", "Turns of the loop that began over 150 ms too late."),
+    Plain("reads_waiting", "loop.reads_waiting", "Pending reads."),
+    Plain("commands_waiting_bytes", "loop.commands_waiting_bytes", "Size of pending commands."),
+    Plain("late_turns_total", "late_turns", "Event loop iterations delayed by over 150 ms."),
     Plain(
         "slow_operations_total",
         "slow_operations",
         "Frames of writes or reads that took over slow_operation_s.",
     ),
     Plain("log_bytes", "storage.size_bytes", "The size of the log."),
-    Plain("log_written_bytes_total", "storage.counters.bytes_written", "Written to the log."),
+    Plain("log_written_bytes_total", "storage.counters.bytes_written", "Bytes written to the log."),
     Plain("log_syncs_total", "storage.counters.log_syncs", "Calls of fsync for the log."),
-    Plain(
-        "log_sync_duration_seconds", "storage.sync_ewma_ms", "How long one takes: a moving average."
-    ),
+    Plain("log_sync_duration_seconds", "storage.sync_ewma_ms", "Moving average of the fsync time."),
     Plain("snapshot_bytes", "storage.snapshot_bytes", "The size of the snapshot."),
     Plain("compactions_total", "storage.counters.compactions", "Compactions of the log."),
-    Plain("disk_free_bytes", "storage.free_bytes", "Free on the disk of the data directory."),
-    Plain("disk_reserve_bytes", "storage.reserve_bytes", "What is to stay free of it."),
-    Plain(
-        "disk_low", "storage.low", "1 while less than that is free. A leader refuses writes then."
-    ),
-    Plain(
-        "memory_free_bytes", "storage.memory_free_bytes", "Memory that the process may still take."
-    ),
-    Plain("memory_low", "storage.memory_low", "1 while less than its reserve is free."),
+    Plain("disk_free_bytes", "storage.free_bytes", "Free space on the data disk."),
+    Plain("disk_reserve_bytes", "storage.reserve_bytes", "Disk space kept in reserve."),
+    Plain("disk_low", "storage.low", "1 while free disk space is below the reserve."),
+    Plain("memory_free_bytes", "storage.memory_free_bytes", "Memory available to the process."),
+    Plain("memory_low", "storage.memory_low", "1 while free memory is below the reserve."),
     Plain(
         "certificate_expiry_timestamp_seconds",
         "certificate_ends_at",
-        "When its certificate ends, or an authority in its ca.crt.",
+        "Earliest expiry of the server's certificate or a CA in ca.crt.",
     ),
-    Plain("time_seconds", "unix_s", "The time of day by this server's clock."),
+    Plain("time_seconds", "unix_s", "The server's wall-clock time."),
 )
 
 
 def families(found: Mapping[str, Any]) -> Iterator[Metric]:
     """Yield all metrics, from the server's answer. What is unknown has no value."""
     labels = ["version", "cluster_name", "member"]
-    info = GaugeMetricFamily("folkmoot_info", "Always 1: who this is.", labels=labels)
+    info = GaugeMetricFamily(
+        "folkmoot_info", "Always 1; labels identify the server.", labels=labels
+    )
     info.add_metric([found["version"], found["cluster"], str(found["node_id"])], 1)
     yield info
     for name, source, meaning in PLAIN:
@@ -115,14 +109,14 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
     yield from _of_members(found)
     yield _histogram(
         "folkmoot_turn_duration_seconds",
-        "Turns of the server's loop. Everything else waits during one.",
+        "Duration of the server's event loop iterations.",
         [bound_ms / 1000 for bound_ms in TURN_BOUNDS_MS],
         found["loop"]["turns_by_ms"],
         found["loop"]["busy_s"],
     )
     yield _histogram(
         "folkmoot_write_duration_seconds",
-        "Writes of this server's clients, from their arrival until they are applied here.",
+        "Time from a write's arrival at this server until it is applied.",
         BOUNDS_S,
         found["writes_by_time"],
         found["writes_s"],
@@ -130,7 +124,7 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
 
 
 def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
-    text = "On the leader: how long it has not heard from each other member."
+    text = "On the leader: time since the last contact with each member."
     silence = GaugeMetricFamily("folkmoot_member_silence_seconds", text, labels=["member"])
     text = "On the leader: entries that each other member has not confirmed."
     lag = GaugeMetricFamily("folkmoot_member_lag_entries", text, labels=["member"])

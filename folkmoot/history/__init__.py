@@ -7,5 +7,5 @@
     checking.py   all of that together -> a report
     picture.py    draws the place where no order is possible
 
-docs/histories.md has the file format, and what each model checks.
+docs/testing.md has the file format, and what each model checks.
 """

@@ -7,8 +7,8 @@ A span for each operation, below that of the code which waits for it, and three 
     folkmoot.grant.wait.duration      seconds that a lock or a leadership was waited for
     folkmoot.grant.hold.duration      seconds that it was held
 
-Names of resources stand in the spans only: there may be millions of them. docs/observing.md has the
-attributes.
+Names of resources stand in the spans only: there may be millions of them. docs/monitoring.md has
+the attributes.
 """
 
 from __future__ import annotations

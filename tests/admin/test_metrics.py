@@ -57,7 +57,7 @@ async def found() -> dict[str, Any]:
 
 
 async def test_the_tables_in_the_docs(found: dict[str, Any], rewrite: bool) -> None:
-    tables = {"metrics": ["metric | type | meaning"], "alerts": ["alert | means | what to do"]}
+    tables = {"metrics": ["Metric | Type | Meaning"], "alerts": ["Alert | Meaning | Action"]}
     for one in families(found):
         name = one.name + "_total" * (one.type == "counter")
         tables["metrics"].append(f"`{name}` | {one.type} | {one.documentation}")
