@@ -46,6 +46,13 @@ gives to the programs that it runs.
 _ENV_KUBERNETES = re.compile(
     r"(^|_)(SERVICE_(HOST|PORT)(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$"
 )
+_KEY_PARTS_MAX = 200
+# Closing quotes are optional so that the scan stays linear on unterminated strings.
+_STRING_OR_COMMENT = re.compile(
+    r'"{3}(?:\\.|(?!"{3}).)*"{0,5}|"(?:\\.|[^"\n])*"?'
+    r"|'{3}(?:(?!'{3}).)*'{0,5}|'[^'\n]*'?|#[^\n]*",
+    re.DOTALL,
+)
 
 
 @attrs.frozen
@@ -126,10 +133,22 @@ def _nearest(word: str, known: typing.Iterable[str]) -> str:
 def from_document(text: str, source: str) -> dict[str, Given]:
     """Read a TOML text. Raises ConfigError naming the file and the line, table or key that is
     wrong."""
+    _check_key_lengths(text, source)
     try:
         return dict(_flatten(tomllib.loads(text), "", source))
     except (ValueError, RecursionError) as error:  # also endless digits, and endless nesting
         raise ConfigError(f"{source}: {error}") from None
+
+
+def _check_key_lengths(text: str, source: str) -> None:
+    """Reject very long dotted keys, for which tomllib needs quadratic time and memory."""
+    syntax = _STRING_OR_COMMENT.sub(lambda match: "\n" * match[0].count("\n"), text)
+    for number, line in enumerate(syntax.split("\n"), start=1):
+        if any(item.count(".") >= _KEY_PARTS_MAX for item in re.split("[=,]", line)):
+            raise ConfigError(
+                f"{source}: line {number} has a key with more than {_KEY_PARTS_MAX} parts. "
+                "Use a setting name such as raft.heartbeat_s."
+            )
 
 
 def _flatten(table: Mapping[str, object], prefix: str, source: str) -> Iterator[tuple[str, Given]]:

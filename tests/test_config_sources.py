@@ -223,3 +223,17 @@ def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:
     assert "FOLKMOOT_DUE" in names
     others = names - {setting.env for setting in SETTINGS.values()}
     assert from_environment(dict.fromkeys(others, "1")) == {}
+
+
+@pytest.mark.parametrize("part", ["a.", "a \t. ", "'a.b'.", r'"a\"b".', '"".'])
+@pytest.mark.parametrize("line", ["%sz = 1", "[%sz]", "x = {%sz = 1}"])
+def test_a_very_long_key_is_rejected_before_parsing(part, line):
+    with pytest.raises(ConfigError, match="f: line 2 has a key with more than 200 parts"):
+        from_document("node_id = 1\n" + line % (part * 300), "f")
+
+
+@pytest.mark.parametrize("quote", ['"', "'", '"""', "'''"])
+def test_dots_in_strings_and_comments_are_accepted(quote):
+    dots = "a." * 300
+    given = from_document(f"# {dots}\n[client]\nname = {quote}{dots}{quote}", "f")
+    assert given["client.name"].value == dots

@@ -41,8 +41,6 @@ def url(data: bytes) -> None:
 
 @target(lambda: [_DOCUMENT], ConfigError, has_state=True)
 def config_file(data: bytes) -> None:
-    if data.count(b".") > 1000:
-        raise ConfigError("left out: tomllib takes quadratic time for the parts of a key")
     config_sources.build(config_sources.from_document(data.decode(errors="replace"), "file"))
 
 
