@@ -1,4 +1,4 @@
-"""`python -m tests.evidence [NAME ...]`: run the long checks, and write docs/evidence.md anew.
+"""`python -m tests.evidence [NAME ...]`: run the long checks, and update docs/evidence.md.
 
 The page itself says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
 `<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.

@@ -136,7 +136,7 @@ class Values(Generic[V]):
     def decode_among(self, key: str, data: bytes) -> V:
         """Return one value of several: an Undecodable where these bytes are none.
 
-        It is not part of the type, or each use of a value would have to deal with it (decision 27).
+        It is not part of the type, or each use of a value would have to deal with it.
         """
         try:
             return self.decode(key, data)

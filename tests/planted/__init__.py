@@ -1,7 +1,7 @@
 """Planted bugs, or twins: the product with one rule broken, to show that tests can fail.
 
 `registry.py` is the mechanism, and the modules imported here hold the twins. The page for readers
-is docs/internals/known-bugs.md.
+is tests/planted/README.md.
 """
 
 from tests.planted import (  # noqa: F401 - importing them registers their twins

@@ -1,4 +1,4 @@
-"""The generated columns of docs/internals/known-bugs.md: a bug's tests, twins and seeds."""
+"""The generated columns of tests/planted/README.md: a bug's tests, twins and seeds."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.planted import TWINS, sightings
 from tests.planted.named_tests import ROOT, bug_of, files_by_test
 from tests.planted.sightings import Search
 
-PAGE = ROOT / "docs" / "internals" / "known-bugs.md"
+PAGE = ROOT / "tests" / "planted" / "README.md"
 ROW = re.compile(r"^(?P<written>\| (?P<bug>[A-Z]\d+) \|(?:[^|\n]*\|){3}).*$", re.MULTILINE)
 """The id and three more columns are written by hand."""
 
@@ -32,7 +32,7 @@ def _evidence(bug: str, searches: dict[str, Search]) -> str:
         if twins:
             caught = ", ".join(f"`{name}` ({_sighting(name, searches)})" for name in twins)
             lines.append(f"{_in_words(test)}: {caught}")
-    return "<br>".join(lines or [f"{_in_words(test)}: no twin" for test in tests])
+    return "<br>".join(lines or [f"{_in_words(test)}: no injected bug" for test in tests])
 
 
 def _in_words(test: str) -> str:

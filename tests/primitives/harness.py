@@ -113,6 +113,6 @@ def check_script(kind: type[Machine], path: Path, rewrite: bool) -> None:
         return
     assert now == text, (
         f"{path} tells something else now. What a released command does must stay: see "
-        '"A change of what an entry does" in docs/internals/adding.md. Else --rewrite, and '
+        '"Changing replicated behaviour" in docs/internals/adding.md. Else --rewrite, and '
         "review the diff"
     )

@@ -1,4 +1,4 @@
-"""What a client does when the cluster is slower than the application (decision 53).
+"""What a client does when the cluster is slower than the application.
 
 Pure: no I/O, no clock, no randomness. Driven by `core/session/pipeline.py`.
 

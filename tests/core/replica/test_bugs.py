@@ -1,4 +1,4 @@
-"""Known bugs that only whole servers and their clients show (docs/internals/known-bugs.md)."""
+"""Known bugs that only whole servers and their clients show (tests/planted/README.md)."""
 
 from __future__ import annotations
 

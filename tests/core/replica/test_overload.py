@@ -1,4 +1,4 @@
-"""A server whose commands are slow to apply (decision 53)."""
+"""A server whose commands are slow to apply."""
 
 from __future__ import annotations
 

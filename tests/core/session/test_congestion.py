@@ -1,4 +1,4 @@
-"""A client whose application asks for more than the cluster does (decision 53)."""
+"""A client whose application asks for more than the cluster does."""
 
 from __future__ import annotations
 
