@@ -197,7 +197,7 @@ async def stalled_watcher(bench: Bench) -> list[Figure]:
             stalled.kill()
     return [
         Figure("ms until all others have a change, without it", 1000 * alone_s),
-        Figure("the same beside it, as a ratio", beside_s / alone_s, 1.5),
+        Figure("ratio with the stopped watcher", beside_s / alone_s, 1.5),
         Figure("seconds until it has its Resync", time.monotonic() - continued, 10),
         *await bench.health(term),
     ]
@@ -219,7 +219,7 @@ def _cut_connections() -> int:
 
 
 async def reconnects(bench: Bench) -> list[Figure]:
-    """Connections of 100 watchers break while events are under way"""
+    """Connections of 100 watchers break while events are in flight"""
     data, rounds, each = await bench.map(), bench.scaled(105), 100
     watches = [
         await bench.stack.enter_async_context((await bench.map()).watch()) for _ in range(100)

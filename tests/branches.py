@@ -37,7 +37,7 @@ def main() -> int:
         for room in (Path(path).parent.name, "all"):
             counts[room]["branches"] += found["summary"]["num_branches"]
             counts[room]["taken"] += found["summary"]["covered_branches"]
-    print(f"| room | branches | taken | share (goal {SHARE_MIN:.0%} in all) |\n|---|--:|--:|--:|")
+    print(f"| package | branches | taken | share (goal {SHARE_MIN:.0%} total) |\n|---|--:|--:|--:|")
     for room, one in counts.items():
         share = one["taken"] / one["branches"]
         print(f"| {room} | {one['branches']:,} | {one['taken']:,} | {share:.1%} |")

@@ -35,14 +35,22 @@ CodecName = Literal["msgpack", "bytes", "json"]
 
 
 class Codec(Protocol[V]):
-    """Turns values into bytes and back. What either raises is reported with its cause."""
+    """The interface of a custom serializer. Its exceptions are chained to a Folkmoot error."""
 
     def encode(self, value: V, /) -> bytes:
-        """Return the value's bytes."""
+        """Return the bytes that represent a value.
+
+        Args:
+            value: The value to encode.
+        """
         ...
 
     def decode(self, data: bytes, /) -> V:
-        """Return the value that these bytes were made of."""
+        """Return the value that the bytes represent.
+
+        Args:
+            data: The encoded bytes.
+        """
         ...
 
 
@@ -53,9 +61,9 @@ _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 
 
 class DecodeError(FolkmootError):
-    """The bytes that are stored are not what this proxy's codec makes.
+    """A stored value cannot be decoded with this object's type and codec.
 
-    A read changed nothing; a command that was to answer with the value has been applied.
+    If a write such as `pop()` raises it, the write has been applied.
     """
 
     code = "decode"
@@ -65,19 +73,18 @@ class DecodeError(FolkmootError):
 
 @attrs.frozen
 class Undecodable:
-    """Stands among other values for one whose bytes this proxy's codec cannot read.
+    """A placeholder for a value that cannot be decoded, in a listing or event.
 
-    So one that was written with another `type=` or `codec=` hides none of the others, and is not
-    hidden itself: code that uses it as the value that it should be gets an AttributeError that says
-    what is wrong.
+    It keeps one bad value from hiding the others. Accessing an attribute of the expected type
+    raises an `AttributeError` that explains the problem.
     """
 
     key: str
-    """Empty where the resource has no keys."""
+    """The key, or an empty string if the resource has no keys."""
     data: bytes
-    """What is stored."""
+    """The stored bytes."""
     error: str
-    """What the codec says of it."""
+    """The codec's error message."""
 
     def __getattr__(self, name: str) -> NoReturn:
         # Not self.error: a copy in the making has none yet, and would come back to here.
@@ -85,10 +92,13 @@ class Undecodable:
 
 
 class Values(Generic[V]):
-    """A codec as a proxy uses it: with a limit on the size, and errors that say where.
+    """A codec wrapper for proxies that enforces a size limit and adds context to errors.
 
-    `where` is the resource, and what its values stand under: `map 'users', key`. Values of
-    resources without keys stand under "".
+    Args:
+        type: The type of the values.
+        codec: The name of a built-in codec, or a custom `Codec`.
+        bytes_max: A function that returns the current size limit.
+        where: The prefix for error messages, such as `"map 'users', key"`.
     """
 
     __slots__ = ("_decode", "_encode", "_essence", "_limit", "_where", "name")
@@ -106,7 +116,16 @@ class Values(Generic[V]):
         self._where = where
 
     def encode(self, key: str, value: V) -> bytes:
-        """Return the value's bytes. Raises UsageError, or TooLarge, saying where."""
+        """Return the encoded value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            value: The value to encode.
+
+        Raises:
+            UsageError: The value cannot be encoded.
+            TooLarge: The result exceeds the size limit.
+        """
         try:
             data = self._encode(value)
         except Exception as error:
@@ -126,7 +145,15 @@ class Values(Generic[V]):
         return data
 
     def decode(self, key: str, data: bytes) -> V:
-        """Return the value of these bytes. Raises DecodeError saying where, and the codec."""
+        """Return the decoded value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            data: The encoded bytes.
+
+        Raises:
+            DecodeError: The bytes cannot be decoded.
+        """
         try:
             return cast("V", self._decode(data))
         except Exception as error:
@@ -134,9 +161,13 @@ class Values(Generic[V]):
             raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
 
     def decode_among(self, key: str, data: bytes) -> V:
-        """Return one value of several: an Undecodable where these bytes are none.
+        """Return the decoded value, or an `Undecodable` if decoding fails.
 
-        It is not part of the type, or each use of a value would have to deal with it.
+        The return type omits `Undecodable` so that callers need not narrow every value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            data: The encoded bytes.
         """
         try:
             return self.decode(key, data)
@@ -144,9 +175,10 @@ class Values(Generic[V]):
             return cast("V", Undecodable(key, data, str(error)))
 
     def essence(self, data: bytes) -> bytes:
-        """Return bytes that are the same for all stored forms of one value.
+        """Return canonical bytes for comparing values. Undecodable data equals only itself.
 
-        What cannot be read equals only itself.
+        Args:
+            data: The encoded bytes.
         """
         try:
             return self._essence(data)
@@ -154,7 +186,11 @@ class Values(Generic[V]):
             return data
 
     def has_other_forms(self, data: bytes) -> bool:
-        """Say whether the value of these bytes may be stored as other bytes, too."""
+        """Return whether an equal value could have a different encoding.
+
+        Args:
+            data: The encoded bytes.
+        """
         try:
             return type(self._decode(data)) not in _OF_ONE_FORM
         except Exception:  # noqa: BLE001 - whatever a codec raises

@@ -80,11 +80,11 @@ def summary(searches: dict[str, Search]) -> str:
     hidden = [twin.hidden for twin in TWINS.values()]
     rows = {
         "known bugs with a named test": len(set(map(bug_of, files_by_test())) - {""}),
-        "known bugs with a twin": len({bug_of(twin.test) for twin in TWINS.values()} - {""}),
-        "twins in all": len(TWINS),
+        "known bugs that are injected": len({bug_of(twin.test) for twin in TWINS.values()} - {""}),
+        "injected bugs in total": len(TWINS),
         **{f"hidden from random runs: {reason}": hidden.count(reason) for reason in Hidden},
         f"others found by a random run (goal {GOAL:.0%})": share(list(searches.values())),
-        "the same, twins of known bugs only": share(of_known_bugs),
+        "the same, known bugs only": share(of_known_bugs),
         f"seeds searched for the rest (of {SEEDS:,})": min(tried, default="-"),
     }
     lines = [f"| {what} | {value} |" for what, value in rows.items()]

@@ -60,7 +60,7 @@ def _run_many(first: int, count: int | None, seconds: float, step: str) -> int:
         "failed": counts["failed"],
         "steps": f"{counts['steps']:,}",
         "guarded bodies": f"{counts['bodies']:,}",
-        "mishaps": f"{sum(counts[name] for name in MISHAPS):,}",
+        "faults": f"{sum(counts[name] for name in MISHAPS):,}",
         "never happened": ", ".join(never) or "nothing",
         "CPU time a seed": f"{time.process_time() / max(counts['seeds'], 1):.2f} s",
     }
