@@ -33,26 +33,31 @@ def open(
     tls: str | os.PathLike[str] = "",
     token: str = "",
 ) -> Cluster:
-    """Describe a cluster; nothing happens before it is entered with `async with`.
+    """Create a cluster client. No I/O happens until you enter it with `async with`.
 
     Args:
-        url: `folkmoot://host:port,host:port` is a cluster (port 7400 where none is given);
-            `memory://` is one node in this process and its memory, as in a test that must not touch
-            a real cluster; a Path or other text ("./data") is the directory of one durable node in
-            this process. A bare word ("data") logs a warning if it is new. None: what the
-            environment's FOLKMOOT_URL says, else one node in memory, and a warning that says so.
-        machines: types of your own, which an embedded node shall serve beside the built-in ones.
-            The servers of a cluster have their own (`Node(machines=...)`, or the command line's
-            `folkmoot server --machine`).
-        config: the client's settings. None: what the environment's FOLKMOOT_CLIENT_... say.
-        name: shown to others as the holder, waiter or candidate; by default host, program, process.
-        tls: the folder with this client's certificate, of `folkmoot certs issue client NAME`; by
-            default what the environment's FOLKMOOT_TLS_DIRECTORY says. `folkmoots://` needs one.
-        token: CLUSTER:SECRET, presented instead of a certificate; the folder of `tls` then needs
-            only ca.crt. By default what the environment's FOLKMOOT_TLS_TOKEN says.
+        url: `folkmoot://host:port,host:port` connects to servers (default port 7400), and
+            `folkmoots://` requires TLS. `memory://` embeds an in-memory server. A directory, such
+            as `"./data"`, embeds a durable server; a bare name such as `"data"` logs a warning if
+            the directory is new. The default is `FOLKMOOT_URL`; if that is unset, an in-memory
+            server is used and a warning is logged.
+        machines: Custom state machines for an embedded server. Remote servers get theirs from
+            `Node(machines=...)` or `folkmoot server --machine`.
+        config: Client settings. By default they come from the `FOLKMOOT_CLIENT_*` variables.
+        name: The client name that others see in holder and waiter lists. The default contains the
+            host, program and process ID.
+        tls: The directory created by `folkmoot certs issue client NAME`. The default is
+            `FOLKMOOT_TLS_DIRECTORY`.
+        token: A `CLUSTER:SECRET` token to use instead of a client certificate; `tls` then needs
+            only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`.
 
-    Raises UsageError for a url that is none of these, ConfigError for a variable of the environment
-    that is wrong, and for a token that is malformed or has no `tls`.
+    Returns:
+        The cluster, not yet started.
+
+    Raises:
+        UsageError: `url`, `machines` or `config` is invalid.
+        ConfigError: An environment variable is invalid, or the token is malformed or given without
+            `tls`.
     """
     if not isinstance(config, ClientConfig | None):
         raise UsageError(f"config={config!r:.80}: write config=folkmoot.ClientConfig(...)")

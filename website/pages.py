@@ -12,55 +12,27 @@ import re
 from pathlib import Path
 from typing import Any
 
+import reference  # MkDocs puts this directory on the path while it loads the hook
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
-REFERENCE = {
-    "cluster": ("Cluster", ["folkmoot.open", "folkmoot.Cluster", "folkmoot.ClientStats"]),
-    "primitives": (
-        "Primitives",
-        [
-            *("folkmoot.Lock", "folkmoot.Grant", "folkmoot.Map", "folkmoot.Entry"),
-            *("folkmoot.Changed", "folkmoot.Deleted", "folkmoot.Resync"),
-            *("folkmoot.Election", "folkmoot.Term", "folkmoot.Leader", "folkmoot.Candidate"),
-            *("folkmoot.Counter", "folkmoot.Topic", "folkmoot.Message", "folkmoot.Delivery"),
-        ],
-    ),
-    "threads": (
-        "Threads",
-        [
-            *("folkmoot.sync.open", "folkmoot.sync.Cluster", "folkmoot.sync.Lock"),
-            *("folkmoot.sync.Grant", "folkmoot.sync.Map", "folkmoot.sync.Election"),
-            *("folkmoot.sync.Term", "folkmoot.sync.Counter", "folkmoot.sync.Topic"),
-            *("folkmoot.sync.Watch", "folkmoot.sync.Messages", "folkmoot.sync.Consumer"),
-        ],
-    ),
-    "testing": (
-        "Testing",
-        [
-            *("folkmoot.testing.simulate", "folkmoot.testing.Simulation"),
-            *("folkmoot.testing.Process", "folkmoot.testing.Servers"),
-        ],
-    ),
-    "machines": (
-        "Machines",
-        [
-            *("folkmoot.Machine", "folkmoot.command", "folkmoot.query", "folkmoot.frees"),
-            *("folkmoot.Context", "folkmoot.QueryContext", "folkmoot.ResourceHandle"),
-            "folkmoot.Node",
-        ],
-    ),
-    "settings": (
-        "Settings",
-        [
-            *("folkmoot.ClientConfig", "folkmoot.NodeConfig", "folkmoot.Member"),
-            *("folkmoot.AdminConfig", "folkmoot.AuditConfig"),
-            *("folkmoot.RaftConfig", "folkmoot.StorageConfig", "folkmoot.LimitsConfig"),
-        ],
-    ),
-}
-"""Per page its title and what stands on it. The errors are found by themselves."""
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
+
+
+def on_config(config: Any) -> None:
+    """Expand the navigation entry for `reference/index.md` into all the API pages."""
+    config.nav = _with_reference(config.nav)
+
+
+def _with_reference(nav: Any) -> Any:
+    if isinstance(nav, list):
+        return [_with_reference(item) for item in nav]
+    if isinstance(nav, dict):
+        return {
+            title: [*reference.pages()] if item == "reference/index.md" else _with_reference(item)
+            for title, item in nav.items()
+        }
+    return nav
 
 
 def on_files(files: Files, config: Any) -> Files:
@@ -70,10 +42,8 @@ def on_files(files: Files, config: Any) -> Files:
         "threat-model.md": (ROOT / "SECURITY.md").read_text(encoding="utf-8"),
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
         "wide.css": ".md-grid { max-width: 82rem; }\n",  # for programs with remarks at their side
-        "reference/errors.md": _reference("Errors", _errors()),
+        **reference.pages(),
     }
-    for name, (title, members) in REFERENCE.items():
-        made[f"reference/{name}.md"] = _reference(title, members)
     rows = []
     for path in sorted((ROOT / "examples").glob("*.py")):
         source = path.read_text(encoding="utf-8")
@@ -92,7 +62,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     """Put the README on the first page, and have links lead to the pages that are there."""
     if page.file.src_uri == "index.md":
         readme = (ROOT / "README.md").read_text(encoding="utf-8")
-        readme = readme.partition("\n## Further reading")[0].replace("](docs/", "](")
+        readme = readme.partition("\n## Documentation")[0].replace("](docs/", "](")
         markdown = readme + "\n\n" + markdown.replace("# Documentation", "## All pages", 1)
     up = "../" * page.file.src_uri.count("/")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
@@ -105,15 +75,3 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
     return _COMMENT.sub("", markdown)
-
-
-def _reference(title: str, members: list[str]) -> str:
-    return f"# {title}\n\n" + "\n\n".join(f"::: {name}" for name in members) + "\n"
-
-
-def _errors() -> list[str]:
-    """Name the errors that the package offers, in the order of their module."""
-    source = (ROOT / "folkmoot" / "core" / "errors.py").read_text(encoding="utf-8")
-    offered = (ROOT / "folkmoot" / "__init__.py").read_text(encoding="utf-8")
-    names = [node.name for node in ast.parse(source).body if isinstance(node, ast.ClassDef)]
-    return [f"folkmoot.{name}" for name in names if f'"{name}"' in offered]

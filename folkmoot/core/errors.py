@@ -164,7 +164,7 @@ class ResultExpired(CommandError):
 
 
 class AnswerTooLarge(CommandError):
-    """The operation was done, a command took effect, but its answer is too large to be sent."""
+    """The operation was applied, but its result is too large to send."""
 
     code = "answer_too_large"
     applied = "yes"
@@ -345,7 +345,7 @@ class RemoteProtocolError(FolkmootError):
 
 
 class OtherCluster(RemoteProtocolError):
-    """A server belongs to another cluster than its client."""
+    """The server belongs to a different cluster than the client expects."""
 
     code = "other_cluster"
 

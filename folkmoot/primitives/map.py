@@ -96,12 +96,13 @@ _UNSET = _Unset.UNSET
 
 
 class Deletion(Enum):
-    """What the function of `modify` returns to remove the key."""
+    """The type of `DELETE`."""
 
     DELETE = 0
 
 
 DELETE = Deletion.DELETE
+"""Return this from the function passed to `modify()` to delete the key."""
 
 
 @instead(
@@ -122,14 +123,10 @@ DELETE = Deletion.DELETE
     }
 )
 class Map(Proxy, Generic[V]):
-    """A map from str to V.
+    """A distributed map with string keys, versions, TTLs and watches.
 
-    Making one does no I/O. Mutations return their revision; where they return something else, it is
-    in `revision` as well. An operation that is cancelled, or runs out of time, may have been sent
-    and applied all the same; nothing is ever applied twice.
-
-    Any operation may raise ResourceDeleted, ResourceTypeError and ClosedError (not applied), and,
-    when the session is lost, SessionExpired (not applied) or OutcomeUnknown (perhaps applied).
+    Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
+    In results with several values, one that cannot be decoded appears as an `Undecodable`.
     """
 
     def __init__(
@@ -150,7 +147,7 @@ class Map(Proxy, Generic[V]):
 
     @property
     def revision(self) -> int:
-        """The greatest revision of what was changed through this object: for `at_least=`."""
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
         return self._revision
 
     # Mutations
@@ -165,12 +162,23 @@ class Map(Proxy, Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Set a key, for `ttl` or for ever; return the revision. Watches hear Changed.
+        """Set a key. Watchers receive `Changed`.
 
-        With `owned`, it is deleted when this client's session ends, whoever sets it meanwhile.
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            owned: Delete the key when this client's session ends, even if another client overwrites
+                it.
+            **options: Write options: `fence` and `timeout`.
 
-        Raises ConditionFailed (not applied) where `if_version` is not the key's version, 0 being
-        that of an absent one, and where another session owns the key that is to be `owned`.
+        Returns:
+            The revision of the change, which is the key's new version.
+
+        Raises:
+            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
+                the key.
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         data = self._values.encode(self._key(key), value)
@@ -182,9 +190,19 @@ class Map(Proxy, Generic[V]):
     async def get_and_set(
         self, key: str, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
     ) -> V | None:
-        """Set a key; return what it was before, or None. Watches hear Changed.
+        """Swap a key's value atomically. Watchers receive `Changed`.
 
-        Raises DecodeError (applied) where that is nothing that the codec knows.
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value, or `None` if the key was absent.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded. The write is still applied.
         """
         data = self._values.encode(self._key(key), value)
         args = (key, data, time_to_live(ttl))
@@ -201,9 +219,18 @@ class Map(Proxy, Generic[V]):
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int | None:
-        """Set a key that is absent; return the revision, or None where it is there.
+        """Set a key only if it is absent.
 
-        With `owned`, it is deleted when this client's session ends.
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            owned: Delete the key when this client's session ends, even if another client overwrites
+                it.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key exists.
         """
         data = self._values.encode(self._key(key), value)
         args = key, data, time_to_live(ttl)
@@ -220,11 +247,20 @@ class Map(Proxy, Generic[V]):
         ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
-        """Set a key that is there; return the revision, or None where it is absent.
+        """Set a key only if it exists, optionally as a compare-and-swap.
 
-        With `if_value`, only where it has that value: compare and set. Else it returns None too.
-        In a transaction the stored bytes are compared, which for a dict or a class may differ
-        though the values are equal: prefer `set(if_version=)` there.
+        In a transaction, `if_value` is compared by its encoded bytes, which can differ for equal
+        dicts or objects. Prefer `set(if_version=...)` there.
+
+        Args:
+            key: The key.
+            value: The new value.
+            if_value: The value that the key must currently have.
+            ttl: Seconds until the key expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key is absent or has another value.
         """
         data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl)
         if if_value is _UNSET:
@@ -246,10 +282,19 @@ class Map(Proxy, Generic[V]):
         ttl: Duration | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Set all of these keys in one entry, all or none; return the revision that they share.
+        """Set several keys atomically.
 
-        Raises TooLarge where they do not fit into one frame, and BadCommand (not applied) where a
-        session owns one of them.
+        Args:
+            values: The new values by key.
+            ttl: Seconds until the key expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision that the changes share.
+
+        Raises:
+            TooLarge: The values do not fit in one request.
+            BadCommand: A session owns one of the keys.
         """
         return await self._set_many(values, time_to_live(ttl), **options)
 
@@ -275,9 +320,18 @@ class Map(Proxy, Generic[V]):
     async def pop(
         self, key: str, default: object = None, **options: Unpack[WriteOptions]
     ) -> object:
-        """Remove a key and return what it was, or `default`. Watches hear Deleted.
+        """Remove a key. Watchers receive `Deleted`.
 
-        Raises DecodeError (applied) where that is nothing that the codec knows.
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The removed value, or `default`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded. The key is still removed.
         """
         revision, data = await self._write(MapMachine.pop, self._key(key), **options)
         self._revision = max(self._revision, revision)
@@ -286,18 +340,37 @@ class Map(Proxy, Generic[V]):
     async def delete(
         self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]
     ) -> int | None:
-        """Remove a key; return the revision, or None where it is absent. Watches hear Deleted.
+        """Delete a key. Watchers receive `Deleted`.
 
-        Raises ConditionFailed (not applied) where `if_version` is not the key's version.
+        Args:
+            key: The key.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key was absent.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         return await self._try(MapMachine.delete, self._key(key), wanted, **options)
 
     async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
-        """Remove all keys with a prefix; return how many. Watches hear Deleted for each.
+        """Delete all keys with a prefix. Watchers receive `Deleted` for each.
 
-        More than 1000 go in several entries, one after the other. An error behind the first says
-        how many are gone, and its `applied` is "maybe", whatever its class: call it again.
+        Keys are deleted in atomic batches of 1,000. If a later batch fails, the error reports how
+        many were deleted and its `applied` is `"maybe"`. Call again to finish.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of keys deleted.
+
+        Raises:
+            UsageError: It was called in a transaction.
         """
         self._client.check_alone(f"delete_prefix() of {self!r}")
         total, left, prefix = 0, Budget(options.get("timeout")), self._key(prefix)
@@ -315,22 +388,41 @@ class Map(Proxy, Generic[V]):
                 return total
 
     async def clear(self, **options: Unpack[WriteOptions]) -> int:
-        """Remove all keys; return the revision. Watches hear Deleted, or Resync for many."""
+        """Delete all keys. Watchers receive `Deleted` for each, or a `Resync` for a large map.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change.
+        """
         return await self._change(MapMachine.clear, **options)
 
     async def touch(
         self, key: str, ttl: Duration | None = None, **options: Unpack[WriteOptions]
     ) -> int | None:
-        """Give a key a new time to live, or none; return the revision, or None where it is absent.
+        """Replace or remove a key's TTL without changing its version or notifying watchers.
 
-        The version stays, and watches hear nothing.
+        Args:
+            key: The key.
+            ttl: Seconds until the key expires. `None` means never.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key is absent.
         """
         return await self._try(MapMachine.touch, self._key(key), time_to_live(ttl), **options)
 
     async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
-        """Raise ConditionFailed unless a key has this version, 0 being that of an absent one.
+        """Require a key's version without changing it, as a condition of a transaction.
 
-        For a transaction that relies on a key and does not change it.
+        Args:
+            key: The key.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
         version = integer(if_version, "if_version", 0)
         await self._write(MapMachine.check, self._key(key), version, **options)
@@ -344,17 +436,27 @@ class Map(Proxy, Generic[V]):
         fence: Fence | None = None,
         timeout: Duration | None = None,
     ) -> V | None:
-        """Set a key to `function(its value)`, None being that of an absent one; return the result.
+        """Update a key with a function, retrying if another client writes it first.
 
-        Where that is DELETE, the key is removed, and None returned.
+        Calls from one client for the same key run one at a time. The TTL is preserved. The whole
+        value is rewritten, so stored fields that your class lacks are lost. If the function raises,
+        nothing is written.
 
-        Tasks of one client take turns at a key. Where another client changes it between, the
-        function is called again, with the new value, a little later. The time to live stays as it
-        is. Raises, with nothing applied, ConditionFailed after so many attempts, whatever the
-        function raises, and UsageError if it returns None for a mutable value, such as a list.
+        Args:
+            key: The key.
+            function: Takes the current value or `None`, and returns the new value or `DELETE`. It
+                can be called more than once.
+            attempts: Maximum number of attempts.
+            fence: A grant that must still be held when the write is applied.
+            timeout: Seconds allowed for all attempts. `None` means no limit.
 
-        The whole value is written, as by `set`: stored fields that this program's class lacks are
-        lost.
+        Returns:
+            The new value, or `None` if the key was deleted.
+
+        Raises:
+            ConditionFailed: Every attempt conflicted with another writer.
+            UsageError: The function returned a coroutine, or returned `None` for a mutable value
+                such as a list.
         """
 
         async def compute(value: V | None) -> V | Deletion:
@@ -409,12 +511,29 @@ class Map(Proxy, Generic[V]):
     @overload
     async def get(self, key: str, default: D, **options: Unpack[ReadOptions]) -> V | D: ...
     async def get(self, key: str, default: object = None, **options: Unpack[ReadOptions]) -> object:
-        """Return a key's value, or `default` where it is absent. Raises DecodeError."""
+        """Return a key's value, or `default` if the key is absent.
+
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         data, _ = await self._read(MapMachine.get, self._key(key), **options)
         return default if data is None else self._values.decode(key, data)
 
     async def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
-        """Return a key's value with its version and time to live, or None where it is absent."""
+        """Return a key's value, version and TTL, or `None` if the key is absent.
+
+        Args:
+            key: The key.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
         found, _ = await self._read(MapMachine.entry, self._key(key), **options)
         if found is None:
             return None
@@ -422,9 +541,17 @@ class Map(Proxy, Generic[V]):
         return Entry(self._values.decode(key, data), version, None if ttl is None else ttl / 1000)
 
     async def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
-        """Return those of these keys that are there, at one revision, in the given order.
+        """Read several keys as of a single revision.
 
-        Raises LimitExceeded where their values are more than a page (256 KiB).
+        Args:
+            keys: The keys to read.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The values of the keys that exist, in the order requested.
+
+        Raises:
+            LimitExceeded: The values exceed 256 KiB in total.
         """
         if isinstance(keys, str):
             raise UsageError(f"get_many({keys!r}): give a list of keys, or use get()")
@@ -437,17 +564,30 @@ class Map(Proxy, Generic[V]):
         }
 
     async def contains(self, key: str, **options: Unpack[ReadOptions]) -> bool:
-        """Say whether a key is there."""
+        """Return whether a key exists.
+
+        Args:
+            key: The key.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(MapMachine.contains, self._key(key), **options)
         return found
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of keys."""
+        """Return the number of keys.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(MapMachine.size, **options)
         return found
 
     async def describe(self, **options: Unpack[ReadOptions]) -> MapDescription:
-        """Return what an operator wants to know."""
+        """Return the map's size and watchers.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(MapMachine.describe, **options)
         watched_by = tuple((session, name, count) for session, name, count in found["watched_by"])
         return MapDescription(found["size"], found["expiring"], found["watchers"], watched_by)
@@ -463,9 +603,17 @@ class Map(Proxy, Generic[V]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> list[str]:
-        """Return the keys with `prefix`, from `start` on and below `stop`, at most `limit` of them.
+        """Return keys in sorted order, as of a single revision.
 
-        Raises Overloaded where they are many pages that change too fast.
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         where = Range(prefix, start, stop)
         found, _ = await self._list(where, limit, with_values=False, **options)
@@ -480,7 +628,18 @@ class Map(Proxy, Generic[V]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> list[V]:
-        """Return the values of these keys (see `keys`); Undecodable stands for what is none."""
+        """Return values in key order, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
         return list(found.items.values())
 
@@ -493,7 +652,18 @@ class Map(Proxy, Generic[V]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> list[tuple[str, V]]:
-        """Return these keys with their values (see `keys` and `values`)."""
+        """Return `(key, value)` pairs in key order, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
         return list(found.items.items())
 
@@ -506,7 +676,18 @@ class Map(Proxy, Generic[V]):
         limit: int | None = None,
         **options: Unpack[ReadOptions],
     ) -> MapSnapshot[V]:
-        """Return these keys with their values (see `items`), and the revision that this is."""
+        """Return a range of items together with the revision at which they were read.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
         where = Range(prefix, start, stop)
         found, revision = await self._list(where, limit, with_values=True, **options)
         values = {key: self._values.decode_among(key, data) for key, data in found.items()}
@@ -522,11 +703,21 @@ class Map(Proxy, Generic[V]):
         initial: bool = False,
         buffer: int = BUFFER_EVENTS,
     ) -> Watch[MapChange[V]]:
-        """Return a watch of all keys, of one, or of a prefix, to be entered with `async with`.
+        """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
 
-        It yields Changed, Deleted and, where changes were missed, Resync with all there is now.
-        With `initial`, a Resync comes first. A reader that is more than `buffer` changes behind
-        gets a Resync in their place. Once the map is deleted it raises ResourceDeleted.
+        Args:
+            key: Watch only this key.
+            prefix: Include only keys that start with this string.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
+            replaces missed events; its snapshot is a dict of the watched keys.
+
+        Raises:
+            UsageError: Both `key` and `prefix` are given.
         """
         if key is not None and prefix is not None:
             raise UsageError(f"{self!r}: watch a key or a prefix, not both")

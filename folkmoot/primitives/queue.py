@@ -121,6 +121,7 @@ class Task(Grant, Generic[V]):
         self._retry_delay_s = retry_delay_s
         answer = holding.answer if _token(holding.answer) else holding.note
         self.id: int = answer[1]
+        """The item's ID, as returned by `Queue.put()`."""
         self.attempt: int = answer[2]
         """The number of this delivery, starting at 1."""
         self._values = values

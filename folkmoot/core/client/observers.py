@@ -43,9 +43,9 @@ class ConnectionReady:
 
 @instead(READER)
 class StateChanges:
-    """Changes of state, in order, from the moment of entering on.
+    """An async iterator over connection state changes, starting when it is entered.
 
-    One that does not look keeps the newest STATES_MAX changes. Ends when the client is closed.
+    A slow reader keeps only the newest changes. Iteration ends when the client is closed.
     """
 
     def __init__(self, observers: dict[StateChanges, None], is_over: Callable[[], bool]) -> None:

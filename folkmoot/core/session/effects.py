@@ -21,9 +21,9 @@ class StateChange:
     state: ConnectionState
     cause: str
     session_id: int
-    """The session that it is about; 0: there was none yet."""
+    """The affected session's ID, or 0 if there has been no session yet."""
     index: int = 0
-    """The log index that ended the session, where it is known."""
+    """The log index at which the session ended, or 0 if unknown."""
 
 
 @attrs.define
