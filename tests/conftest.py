@@ -1,4 +1,4 @@
-"""What all tests share: both anyio backends, `--rewrite`, `--suite`, and settings for Hypothesis."""
+"""What all tests share: both anyio backends, `--rewrite`, `--suite`, and Hypothesis settings."""
 
 import gc
 import os
