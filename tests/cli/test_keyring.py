@@ -131,7 +131,7 @@ def test_cryptography_is_needed_only_with_keys(monkeypatch: pytest.MonkeyPatch) 
         "run('keyring init new'.split())"
     )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
-    assert "pip install 'folkmoot[encryption]'" in done.stderr
+    assert "pip install cryptography" in done.stderr
 
 
 def test_two_commands_do_not_change_a_keyring_at_once() -> None:

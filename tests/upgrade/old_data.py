@@ -36,6 +36,7 @@ PARTS = ("snapshot", "log")
 HOUR_S = 3600
 IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
 IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
+IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = (Path(folkmoot.__file__).parent / "cli" / "snapshot.py").exists()
 
 
@@ -193,7 +194,7 @@ async def read_grants(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
     }
 
 
-async def _occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGroup) -> None:
+async def occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGroup) -> None:
     """Leave tasks behind that hold, wait and watch."""
 
     async def stay(manager: Any) -> None:
@@ -249,7 +250,7 @@ async def _fill(
         await cluster.wait_ready(30)
         for part in PARTS:
             await write(cluster, part)
-            await _occupy(cluster, part, tasks)
+            await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
         found = {
@@ -384,6 +385,17 @@ async def secured_server(work: Path, url: str) -> AsyncIterator[Callable[[str], 
             server.kill()
 
 
+async def _large_batches(work: Path, kept: Path) -> None:
+    """Write values that depend on one batch doing more work than 0.1.0 allows."""
+    async with folkmoot.open(work) as cluster:
+        keys = cluster.map("keys")
+        await keys.set_many({f"{n:04}": 0 for n in range(9000)}, ttl=0.5)
+        while await keys.size():  # noqa: ASYNC110 - a watch would add batches
+            await anyio.sleep(0.1)
+        await keys.create("8999", "created after the expiry")
+        _copy(work, kept)
+
+
 async def main(archive: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         work, kept = Path(folder), Path(folder) / "kept"
@@ -398,6 +410,8 @@ async def main(archive: str) -> None:
         }
         if IS_SINCE_0_2:
             await _secured(work / "secured", kept / "secured")
+        if not IS_SINCE_0_1:
+            await _large_batches(work / "large-batches", kept / "large-batches")
         (kept / "expected.json").write_text(json.dumps(found, indent=1))
         with tarfile.open(archive, "w:xz") as tar:
             tar.add(kept, arcname=".")

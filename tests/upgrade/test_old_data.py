@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -17,11 +15,11 @@ import pytest
 import folkmoot
 from folkmoot.cli.processes import LocalCluster, LocalServer, plan
 from tests.upgrade import old_data
+from tests.upgrade.archives import ARCHIVES, extract
 from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
-ARCHIVES = sorted(Path(__file__).parent.glob("*.tar.xz"))
 MACHINE = "tests.upgrade.old_data:Tally"
 
 
@@ -30,13 +28,10 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
-@pytest.fixture(params=ARCHIVES, ids=lambda path: path.name.removesuffix(".tar.xz"))
+@pytest.fixture(params=ARCHIVES)
 def expected(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     """Unpack a release's files, and return what it read of them itself."""
-    with tarfile.open(request.param) as tar:
-        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
-        tar.extractall(tmp_path)
-    return json.loads((tmp_path / "expected.json").read_text())
+    return extract(request.param, tmp_path)
 
 
 def lay_out(directory: Path, count: int) -> LocalCluster:
@@ -87,8 +82,8 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
     return {**expected["data"], "new": await read(cluster, "new")}
 
 
-def test_there_are_files_of_the_first_release() -> None:
-    assert ARCHIVES[0].name == "0.1.0.tar.xz"
+def test_every_release_and_format_has_an_archive() -> None:
+    assert {"b0092ac6", "ef5a9e7b", "0.1.0", "0.2.0", "0.3.0", "b5d269ed"} <= {*ARCHIVES}
 
 
 async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) -> None:
@@ -147,6 +142,8 @@ async def test_a_cluster_is_restored(tmp_path: Path, expected: Any, source: str)
         backup, parts = tmp_path / "saved.fm", [*PARTS]
         directory = tmp_path / "three" / "node-1"
         run("snapshot", "save", str(backup), f"--data={directory}", f"--machine={MACHINE}")
+    elif not backup.exists():
+        pytest.skip("that release had no backups")
     servers = lay_out(tmp_path, 1)
     config = servers.servers[0].config_path
     run("snapshot", "restore", str(backup), f"--config={config}", f"--machine={MACHINE}")

@@ -23,7 +23,7 @@ def test_old_logs_do_what_they_did() -> None:
             assert batch is None, (
                 f"{path.name}, log {number}: the entries {batch.first_index} to {batch.last_index} "
                 "do something else than in that release, so members would differ in an upgrade. "
-                'See "A change of what an entry does" in docs/internals/adding.md.\n'
+                'See "Changing replicated behaviour" in docs/internals/adding.md.\n'
                 f"{[(Kind(one.kind).name, one.payload) for one in batch.groups]}"
             )
 

@@ -27,14 +27,17 @@ from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.membership import effective
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
+from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
 from folkmoot.core.snapshot_data import RecordKind
 from folkmoot.core.state.fault_votes import Reports, encode_findings
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.restore import has_origin, has_unix_offset
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.transport.codec import unpack
 
 
 class EntryFault(Exception):
@@ -56,7 +59,7 @@ class Replay:
         self._store = store
         self._config = config
         self._registry = registry
-        self._members: Configuration
+        self.members: Configuration
 
     def restore(self) -> Generator[int, None, None]:
         """Make the state as of the compaction index; yields how many entries are restored.
@@ -70,6 +73,7 @@ class Replay:
                 yield next(steps)[0]
             except StopIteration as end:
                 self.state, base = end.value
+                self.state.limit_work(enabled=not predates_work_limits(self._store))
                 self._look_ahead(base)
                 return
 
@@ -80,11 +84,11 @@ class Replay:
         log = missing.reading(self._store.batches(self._store.start.index + 1))
         batches = reports.reading(log, base.quorums, quorums_of)
         configurations = [batch for batch in batches if batch.flags & FLAG_CONFIGURATION]
-        self._members = effective(base, configurations)
+        self.members = effective(base, configurations)
         faults = reports.faults()
         missing.check([*self._store.known_faults, *faults])
         self.state.foresee(faults)
-        if len(self._members.voters | self._members.outgoing) == 1:
+        if len(self.members.voters | self.members.outgoing) == 1:
             self.state.expect(reports.settled, reports.told())
 
     def apply(self, singly_from: int | None = None) -> Generator[Batch, None, None]:
@@ -118,7 +122,7 @@ class Replay:
             self.state.apply(batch)
             freeze = yield from self._freeze()
         frozen = freeze.result()  # raises MachineFault where a machine has failed once more
-        frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self._members)
+        frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self.members)
         compaction = self._store.compact([frozen])
         yield from compaction.steps()
         self._store.install(compaction)
@@ -131,23 +135,25 @@ class Replay:
         return freeze
 
 
-def trial_replay(
-    store: LogStore, config: NodeConfig, registry: Registry
-) -> Generator[tuple[int, int], None, None]:
-    """Replay the whole log and discard the result. Yields the current and the last index.
+def predates_work_limits(store: LogStore) -> bool:
+    """Whether only releases before 0.1.0, whose batches had no work limit, wrote this directory.
 
-    A server writes to its log before it applies it, and that write migrates an old directory. This
-    raises the errors that would stop the server while the earlier release can still take over.
+    They stored no limits in MANIFEST, no origin of a session, and no time of day.
     """
-    replay = Replay(store, config, registry)
-    for _ in replay.restore():
-        yield 0, store.last_index
-    try:
-        for batch in replay.apply():
-            yield batch.first_index, store.last_index
-    except EntryFault as fault:
-        error = fault.__cause__ or fault
-        raise error from error.__cause__
+    if Bootstrap.decode(store.identity.bootstrap).limits:
+        return False
+    if store.compaction.index:
+        for kind, _, data in store.snapshot.read_back().records():
+            if kind == RecordKind.CORE and has_unix_offset(data):
+                return False
+            if kind == RecordKind.SESSION and has_origin(data):
+                return False
+    return not any(
+        (group.kind == Kind.INITIALIZE and group.payload)
+        or (group.kind == Kind.OPEN_SESSION and len(unpack(group.payload)) > 3)
+        for batch in store.batches(store.compaction.index + 1)
+        for group in batch.groups
+    )
 
 
 def cut_before(store: LogStore, index: int) -> None:

@@ -49,9 +49,9 @@ from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
 from folkmoot.core.server.joining import check_alone, check_free, join, join_again
+from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
-from folkmoot.core.server.replay import trial_replay
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
@@ -245,9 +245,7 @@ class Server:
             *(self.transport, self.rng, leave_s, self._peer_changed, self.wakeup.set), listed
         )
         try:
-            if store.needs_migration:
-                trial = trial_replay(store, config, self._registry)
-                await self._run_steps("checking the log before migrating it", trial)
+            await self._prepare_migration(store)
             steps = restored(store, config, self._registry, Multiplexer)
             multiplexer, configuration = await self._run_steps("restoring the state", steps)
             raft = recovered_raft(
@@ -303,6 +301,14 @@ class Server:
                 f"{config.data_dir} is that of member {config.node_id} of a cluster, whose others "
                 f"are {others}: run it with `folkmoot server`, and open the cluster by address"
             )
+
+    async def _prepare_migration(self, store: LogStore) -> None:
+        steps = check_log(store, self.config, self._registry)
+        replay = await self._run_steps("checking the log before migrating it", steps)
+        if replay is not None:
+            if not self.config.is_embedded:
+                await check_free(self.transport, self.config)
+            await self._run_steps("migrating the log", replace_log(store, replay))
 
     async def _run_steps(self, title: str, steps: Generator[tuple[int, int | None], None, T]) -> T:
         """Run a long part of recovery, reporting its progress and yielding to other tasks."""

@@ -59,6 +59,8 @@ class EntryFrame:
     ) -> None:
         self.context = context
         self.applied = Applied()
+        self.extra_work = 0
+        """Work that each batch may do beyond its limits (see core/server/migration.py)."""
         self._sessions = sessions
         self._directory = directory
         self._deadlines = deadlines
@@ -69,7 +71,7 @@ class EntryFrame:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
         context.first_index = first_index
-        context.told, context.sent, context.is_full = 0, 0, False
+        context.told, context.sent, context.is_full = -self.extra_work, 0, False
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
@@ -148,7 +150,7 @@ class EntryFrame:
     def _fire(self) -> None:
         """Fire what is due, as far as one batch goes."""
         context, deadlines = self.context, self._deadlines
-        due_max = FIRST_DUE_MAX if context.is_first_release else DUE_MAX
+        due_max = self.extra_work + (FIRST_DUE_MAX if context.is_first_release else DUE_MAX)
         for due in deadlines.due(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.is_half_full:
                 break  # the batch's own commands may tell as much again

@@ -200,6 +200,10 @@ class Multiplexer:
     def unix_offset(self, offset: int | None) -> None:
         self._frame.context.is_first_release, self._unix_offset = offset is None, offset or 0
 
+    def limit_work(self, *, enabled: bool) -> None:
+        """Turn the work limits of a batch on or off. They are off only to replay an old log."""
+        self._frame.extra_work = 0 if enabled else 1 << 30
+
     def save_before(self, batch: Batch, is_late: Callable[[], bool]) -> bool:
         """Serialise for the freeze under way what the next batch is going to change.
 

@@ -254,6 +254,16 @@ class Restore:
         )
 
 
+def has_unix_offset(core: bytes) -> bool:
+    """Whether a core record has the time of day, which leaders have logged since 0.2.0."""
+    return unpack(core)[6:7] not in ([], [None])
+
+
+def has_origin(session: bytes) -> bool:
+    """Whether a session record has the client's origin, which servers have logged since 0.1.0."""
+    return any(type(field) is str and field for field in unpack(session)[8:9])
+
+
 def encode_core(
     index: int,
     time: int,

@@ -77,7 +77,7 @@ class Key:
             from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
         except ImportError:
             raise ConfigError(
-                "encryption needs the package cryptography: pip install 'folkmoot[encryption]'"
+                "encryption needs the package cryptography: pip install cryptography"
             ) from None
         self.secret = secret
         self._private = X25519PrivateKey.from_private_bytes(derive(secret, b"", b"folkmoot x25519"))

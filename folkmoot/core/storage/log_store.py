@@ -97,7 +97,7 @@ class LogStore:
         if not self.needs_migration:
             self._renew_encryption()
 
-    def _migrate(self) -> None:
+    def migrate(self) -> None:
         """Lock out the earlier release, which would misread new entries. One rename does that."""
         self._log.replace_manifest(self._log.manifest)
         self._renew_encryption()
@@ -206,7 +206,7 @@ class LogStore:
 
     def _write(self, writes: Sequence[Write]) -> None:
         if self.needs_migration:
-            self._migrate()
+            self.migrate()
         for one in writes:
             if one.hard_state is not None:
                 self._change_hard_state(writes)

@@ -1,0 +1,22 @@
+"""The archives that `old_data.py` wrote, each named after a version or a commit.
+
+b0092ac6                 MANIFEST 1: no snapshots or backups
+ef5a9e7b                 MANIFEST 2
+0.1.0                    MANIFEST 2 with new session records
+0.2.0, 0.3.0, b5d269ed   MANIFEST 3
+"""
+
+import json
+import tarfile
+from pathlib import Path
+
+HERE = Path(__file__).parent
+ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
+
+
+def extract(release, directory):
+    """Unpack a release's files, and return the content that the release read from them."""
+    with tarfile.open(HERE / f"{release}.tar.xz") as tar:
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
+        tar.extractall(directory)
+    return json.loads((directory / "expected.json").read_text())

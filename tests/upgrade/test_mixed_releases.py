@@ -1,0 +1,143 @@
+"""Clients and servers of earlier releases, taken from Git history, work with today's servers."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import asynccontextmanager, suppress
+from unittest import mock
+
+import anyio
+import pytest
+from anyio.streams.buffered import BufferedByteReceiveStream
+
+import folkmoot
+from folkmoot.cli.members import ask_member, look
+from folkmoot.cli.processes import local_cluster
+from tests.upgrade import old_data
+from tests.upgrade.archives import HERE, extract
+
+pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
+
+RELEASES = ["b5d269ed"]
+ROOT = HERE.parents[1]
+
+
+@pytest.fixture(scope="module")
+def anyio_backend():
+    return "asyncio"
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def release(request):
+    return request.param
+
+
+@pytest.fixture(scope="module")
+def old_environment(release, tmp_path_factory):
+    """Return an environment in which Python imports the release."""
+    if not (ROOT / ".git").exists():
+        pytest.skip("needs a Git clone")
+    archive = subprocess.run(["git", "archive", release, "folkmoot"], cwd=ROOT, capture_output=True)
+    assert archive.returncode == 0, f"{archive.stderr}: run `git fetch --unshallow`"
+    directory = tmp_path_factory.mktemp(release)
+    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
+    environment = {**os.environ, "PYTHONPATH": str(directory)}
+    command = [sys.executable, "-P", "-c", "import folkmoot; print(folkmoot.__file__)"]
+    assert subprocess.check_output(command, env=environment, text=True).startswith(str(directory))
+    return environment
+
+
+def old_client(program, url):
+    return [sys.executable, str(HERE / "old_client.py"), program, url]
+
+
+@asynccontextmanager
+async def running(command, environment):
+    async with await anyio.open_process(command, env=environment, stderr=None) as process:
+        try:
+            yield process
+        except BaseException:
+            if process.returncode is None:
+                process.kill()
+            raise
+    assert process.returncode == 0
+
+
+async def wait_caught_up(servers):
+    """Wait until every member has applied what the most advanced one has now."""
+    await servers.wait_ready(30)
+    goal = None
+    with anyio.fail_after(30):
+        while True:
+            members = (await look(servers.addresses, timeout_s=5)).members
+            if all(one.status for one in members):
+                applied = [one.status["applied_index"] for one in members]
+                goal = goal or max(applied)
+                if min(applied) >= goal:
+                    return
+            await anyio.sleep(0.1)
+
+
+async def transfer(servers, node_id):
+    with anyio.fail_after(30):
+        while True:
+            leader = (await look(servers.addresses, timeout_s=5)).leader
+            if leader is not None:
+                if leader.node_id == node_id:
+                    return
+                with suppress(folkmoot.FolkmootError):  # a transfer or an election is under way
+                    await ask_member(leader, "transfer_leader", node_id, timeout_s=5)
+            await anyio.sleep(0.1)
+
+
+async def test_old_client_uses_every_primitive(release, old_environment, tmp_path):
+    with local_cluster(nodes=1, port=0, machines=["tests.upgrade.old_data:Tally"]) as servers:
+        servers.start()
+        await servers.wait_ready(30)
+        command = old_client("primitives", servers.url)
+        done = await anyio.run_process(command, env=old_environment, stderr=None)
+        found = json.loads(done.stdout)
+        async with folkmoot.open(servers.url) as cluster:
+            data = await old_data.read(cluster, "client")
+            assert found == data | await old_data.read_since_0_2(cluster, "client")
+    recorded = extract(release, tmp_path)["one"]
+    with_old_server = recorded["data"]["log"] | recorded["data since 0.2"]["log"]
+    for name in found.keys() - {"map", "messages", "cursors", "own", "queue", "dead", "ids"}:
+        assert found[name] == with_old_server[name]  # the others contain log indexes or names
+
+
+async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment):
+    with local_cluster(nodes=3, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with running(old_client("load", servers.url), old_environment) as client:
+            output = BufferedByteReceiveStream(client.stdout)
+
+            async def advance():
+                await client.stdin.send(b"\n")
+                assert await output.receive_until(b"\n", 1000) == b"advanced"
+
+            await advance()
+            for server in servers.servers:
+                server.signal(signal.SIGTERM)
+                assert await anyio.to_thread.run_sync(server.process.wait, 30) == 0
+                await advance()
+                server.start()
+                await wait_caught_up(servers)
+                for leader in (1, 3):  # while the cluster is mixed, a new and an old server
+                    await transfer(servers, leader)
+                    await advance()
+            await client.stdin.aclose()
+            counts = json.loads(await output.receive_until(b"\n", 1000))
+        for server in servers.servers:
+            await transfer(servers, server.node_id)
+            async with folkmoot.open(f"folkmoot://{server.member.client_address}") as cluster:
+                assert await cluster.counter("add").get() == counts["add"]
+                assert await cluster.counter("permits").get() == counts["semaphore"]
+                assert await cluster.map("fenced").size() == counts["lock"]
+                assert await cluster.queue("queue").size() == 0
+                assert await cluster.value("done").get()
+            assert "Traceback" not in server.log_path.read_text()
