@@ -71,7 +71,7 @@ class Node:
     async def __aenter__(self) -> Self:
         if self._tasks is not None:
             raise UsageError(
-                f"node {self.config.node_id} was started before: make a new Node to start again"
+                f"node {self.config.node_id} was already started: create a new Node to restart it"
             )
         config = self.config
         transport = self._given_transport
@@ -233,12 +233,12 @@ async def check_plain_text(config: NodeConfig, *, has_ports: bool = True) -> Non
         addresses.append(config.peer_listen or config.member().peer_address)
     exposed = " or ".join([one for one in addresses if not await is_loopback(one)])
     if exposed:
-        risk = f"whoever reaches {exposed} may read and change everything"
+        risk = f"anyone who can reach {exposed} can read and change all data"
     elif config.admin.listen and not await is_loopback(config.admin.listen):
-        risk = f"whoever reaches {config.admin.listen} may see who holds what"
+        risk = f"anyone who can reach {config.admin.listen} can see lock names and holders"
     else:
         return
-    risk = f"there are no certificates: {risk}"
+    risk = f"TLS is not configured: {risk}"
     if not config.tls.insecure:
         raise ConfigError(
             f"{risk}. Set tls.directory (--tls DIR; see `folkmoot certs --help`), or, on a network "

@@ -15,7 +15,7 @@ from folkmoot.core.version import __version__
 @click.command(cls=CliCommand)
 @click.pass_obj
 def version(options: Options) -> None:
-    """Print the version of folkmoot and of the Python that runs it."""
+    """Print the Folkmoot and Python versions."""
     tell_version(options)
 
 
@@ -34,13 +34,13 @@ def tell_version(options: Options) -> None:
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> None:
-    """Print the completion script of a shell.
+    """Print a shell completion script.
 
-    Once, and then open a new terminal:
+    Run the line for your shell once, then open a new terminal:
 
     \b
     folkmoot completion bash >> ~/.bashrc
-    folkmoot completion zsh >> ~/.zshrc       # behind compinit
+    folkmoot completion zsh >> ~/.zshrc       # after compinit
     folkmoot completion fish > ~/.config/fish/completions/folkmoot.fish
     """
     from click.shell_completion import get_completion_class

@@ -27,7 +27,7 @@ from folkmoot.core.state.policy import (
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster
 
-_OFF = "the rules are off, so every client may do everything: `folkmoot access on`"
+_OFF = "the rules are off, so every client has full access; enable them with `folkmoot access on`"
 _UNITS = {"k": 10**3, "m": 10**6, "g": 10**9}
 
 
@@ -55,7 +55,9 @@ def _amount(context: click.Context, parameter: click.Parameter, text: str | None
     word = text.lower().removesuffix("b")
     digits, unit = (word[:-1], _UNITS[word[-1]]) if word[-1:] in _UNITS else (word, 1)
     if not digits.isdecimal():
-        raise click.BadParameter(f"{text!r} is no amount: write 500, 10k, 64MB, or none.")
+        raise click.BadParameter(
+            f"{text!r} is not a valid amount: use a value such as 500, 10k, 64MB or none."
+        )
     return int(digits) * unit
 
 
@@ -100,11 +102,11 @@ def _row(rule: Rule) -> dict[str, str]:
 
 @click.group(cls=CliGroup)
 def access() -> None:
-    """Say who may do what, and how much of it.
+    """Manage access rules and quotas.
 
-    WHO is the name in a client's certificate or token, with a * at the end for several. WHAT is a
-    resource's name, which covers all below it (orders covers orders/7), or '*'. An ACTION is read,
-    publish, consume, write, lock, create, delete or admin.
+    WHO is the name in a client's certificate or token; a trailing * matches any suffix. WHAT is
+    '*' or a resource name, which includes the names below it (orders includes orders/7). ACTION
+    is read, publish, consume, write, lock, create, delete or admin.
 
     \b
       folkmoot access allow billing invoices write lock
@@ -118,7 +120,7 @@ def _set_rules(
     async def use(directory: _Directory) -> None:
         replaced = await directory.do("set_rules", who, what, sorted(set(actions)), allows)
         if allows is None and not replaced:
-            raise Absent(f"there is no such rule for {who}: `folkmoot access ls` shows all")
+            raise Absent(f"no such rule for {who}; list the rules with `folkmoot access ls`")
         options.applied = "yes"
         policy = await directory.policy()
         rights = [one for one in ACTIONS if one in policy.by_rules(who).on(what)]
@@ -136,7 +138,10 @@ def _set_rules(
 @click.argument("actions", type=ACTION, nargs=-1, required=True, metavar="ACTION...")
 @click.pass_obj
 def allow(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
-    """Let WHO do these actions to WHAT, and print the rights that it has there now."""
+    """Allow WHO to perform actions on WHAT.
+
+    Prints the resulting permissions.
+    """
     return _set_rules(options, who, what, actions, allows=True)
 
 
@@ -146,9 +151,10 @@ def allow(options: Options, who: str, what: str, actions: tuple[str, ...]) -> in
 @click.argument("actions", type=ACTION, nargs=-1, metavar="[ACTION]...")
 @click.pass_obj
 def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
-    """Forbid WHO these actions, or all, on WHAT, whatever other rules allow.
+    """Deny actions on WHAT to WHO.
 
-    Sessions that use such a right end, with their watches and locks.
+    Denies all actions if none is given. Deny rules override allow rules. Sessions that use a
+    denied permission are ended and lose their watches and locks.
     """
     return _set_rules(options, who, what, actions or ACTIONS, allows=False)
 
@@ -159,14 +165,20 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
 @click.argument("actions", type=ACTION, nargs=-1, metavar="[ACTION]...")
 @click.pass_obj
 def remove(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
-    """Remove the rules for exactly this WHO and WHAT: those of these actions, or all."""
+    """Remove the rules for exactly this WHO and WHAT.
+
+    Removes the rules for all actions if none is given.
+    """
     return _set_rules(options, who, what, actions or ACTIONS, allows=None)
 
 
 @access.command(cls=CliCommand)
 @click.pass_obj
 def on(options: Options) -> int:
-    """Deny from now on what no rule allows. Who says so becomes an administrator."""
+    """Enable access control.
+
+    Anything that no rule allows is denied. The caller becomes an administrator.
+    """
 
     async def use(directory: _Directory) -> None:
         you = (await directory.ask("show_policy"))["you"]
@@ -183,12 +195,15 @@ def on(options: Options) -> int:
 @access.command(cls=CliCommand)
 @click.pass_obj
 def off(options: Options) -> int:
-    """Let every client do everything again. The rules are kept."""
+    """Disable access control.
+
+    Every client gets full access. The rules are kept.
+    """
 
     async def use(directory: _Directory) -> None:
         await directory.do("enforce_rules", False)
         options.applied = "yes"
-        options.out.show({"on": False}, "the rules are off: every client may do everything")
+        options.out.show({"on": False}, "the rules are off: every client has full access")
 
     return _run(options, use)
 
@@ -196,7 +211,10 @@ def off(options: Options) -> int:
 @access.command(cls=CliCommand)
 @click.pass_obj
 def ls(options: Options) -> int:
-    """List the rules: allow or deny, who, what, action. Behind them the quotas."""
+    """List access rules and quotas.
+
+    Rule columns: allow or deny, who, what, action.
+    """
 
     async def use(directory: _Directory) -> None:
         policy = await directory.policy()
@@ -221,9 +239,12 @@ def ls(options: Options) -> int:
 @click.argument("action", type=ACTION, metavar="ACTION")
 @click.pass_obj
 def try_out(options: Options, who: str, what: str, action: str) -> int:
-    """Say whether the rules let WHO do ACTION to WHAT, and which decides. Exits with 1 if not."""
+    """Test whether WHO may perform ACTION on WHAT.
+
+    Prints the deciding rule. Exits with 1 if the action is denied.
+    """
     if not who.startswith(CLIENT):
-        raise UsageError(f"{who} is no client: a server may ask for the status and join, no more")
+        raise UsageError(f"{who} is not a client: a server may only request the status and join")
 
     async def use(directory: _Directory) -> int:
         policy = await directory.policy()
@@ -244,16 +265,23 @@ def try_out(options: Options, who: str, what: str, action: str) -> int:
 
 @access.command(cls=CliCommand)
 @WHO
-@click.option("--sessions", metavar="N", callback=_amount, help="Open at a time.")
-@click.option("--resources", metavar="N", callback=_amount, help="That it has created.")
-@click.option("--bytes", metavar="N", callback=_amount, help="In the resources that it writes to.")
-@click.option("--watches", metavar="N", callback=_amount, help="At a time.")
-@click.option("--rate", metavar="N", callback=_amount, help="Operations a second, on each server.")
+@click.option("--sessions", metavar="N", callback=_amount, help="Maximum open sessions.")
+@click.option(
+    "--resources", metavar="N", callback=_amount, help="Maximum resources created by the client."
+)
+@click.option(
+    "--bytes", metavar="N", callback=_amount, help="Maximum bytes in the resources it writes to."
+)
+@click.option("--watches", metavar="N", callback=_amount, help="Maximum open watches.")
+@click.option(
+    "--rate", metavar="N", callback=_amount, help="Maximum operations per second on each server."
+)
 @click.pass_obj
 def quota(options: Options, /, who: str, **amounts: int | None) -> int:
-    """Set limits for each client that WHO stands for, and show them beside what is used.
+    """Set or show quotas for each client that matches WHO.
 
-    N is like 500, 10k or 64MB; `none` takes a limit away. Quotas hold while the rules are off, too.
+    N is an amount such as 500, 10k or 64MB; `none` removes the limit. The output includes
+    current usage. Quotas also apply while access control is off.
     """
 
     async def use(directory: _Directory) -> None:
@@ -272,24 +300,31 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
 
 @click.group(cls=CliGroup)
 def token() -> None:
-    """Let in clients that have no certificate: they show a token, over TLS."""
+    """Manage tokens, which authenticate TLS clients that have no certificate."""
 
 
 @token.command(cls=CliCommand)
 @click.argument("name", type=NAME, callback=_who)
-@click.option("--days", type=Whole(1, 3650), default=365, help="So long it lasts.  [default 365]")
+@click.option(
+    "--days", type=Whole(1, 3650), default=365, help="Days until it expires.  [default 365]"
+)
 @click.pass_obj
 def issue(options: Options, name: str, days: int) -> int:
-    """Print a new token for the client NAME. It cannot be shown again: the cluster gets its hash.
+    """Create and print a token for the client NAME.
 
-    That client needs it in FOLKMOOT_TLS_TOKEN, and a folder with the cluster's ca.crt.
+    The token is shown only once, because the cluster stores only its hash. The client needs the
+    token in FOLKMOOT_TLS_TOKEN, and a directory with the cluster's ca.crt in
+    FOLKMOOT_TLS_DIRECTORY.
     """
     from folkmoot.core.state.sessions import hash_secret
     from folkmoot.transport.credentials import credentials_in
 
     credentials = credentials_in(options.load().client.tls)
     if credentials is None:
-        raise UsageError("tokens need TLS: name your own certificate in FOLKMOOT_TLS_DIRECTORY")
+        raise UsageError(
+            "tokens need TLS: start the servers with --tls, and set FOLKMOOT_TLS_DIRECTORY to "
+            "your certificate directory"
+        )
     secret = f"{credentials.cluster}:{secrets.token_hex(32)}"
     ends = datetime.now(UTC) + timedelta(days=days)  # noqa: TID251 - it ends by the time of day
 
@@ -305,7 +340,7 @@ def issue(options: Options, name: str, days: int) -> int:
 @token.command("ls", cls=CliCommand)
 @click.pass_obj
 def tokens(options: Options) -> int:
-    """List the tokens: id, whose it is, when it ends."""
+    """List tokens with their id, client and expiry date."""
 
     async def use(directory: _Directory) -> None:
         rows = [_token_row(*one) for one in (await directory.ask("show_policy"))["tokens"]]
@@ -318,13 +353,16 @@ def tokens(options: Options) -> int:
 @click.argument("which", type=NAME, metavar="NAME|ID")
 @click.pass_obj
 def revoke(options: Options, which: str) -> int:
-    """End all tokens of the client NAME, or the one with that ID, and close their connections."""
+    """Revoke one token by ID, or all tokens of the client NAME.
+
+    Connections that use a revoked token are closed.
+    """
 
     async def use(directory: _Directory) -> None:
         ids = [one[0] for one in (await directory.ask("show_policy"))["tokens"]]
         gone = await directory.do("revoke_tokens", which if which in ids else _identity(which))
         if not gone:
-            raise Absent("there is no such token: `folkmoot token ls` shows names and ids")
+            raise Absent("no such token; list names and ids with `folkmoot token ls`")
         options.applied = "yes"
         options.out.show({"revoked": gone}, f"revoked {', '.join(gone)}")
 

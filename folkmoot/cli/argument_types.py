@@ -43,7 +43,7 @@ class Name(click.types.StringParamType):
         try:
             return bytes_of(super().convert(value, param, ctx)).decode()
         except UnicodeDecodeError:
-            self.fail(f"{value!r} is no UTF-8 text, as names and keys are.", param, ctx)
+            self.fail(f"{value!r} is not valid UTF-8, which names and keys must be.", param, ctx)
 
 
 def moment(
@@ -56,7 +56,7 @@ def moment(
         return datetime.fromisoformat(value).astimezone()
     except (ValueError, OverflowError):
         raise click.BadParameter(
-            f"{value!r} is neither an entry's index nor a time like 2026-12-24T03:00:11.",
+            f"{value!r} is not a log index or a time such as 2026-12-24T03:00:11.",
             context,
             parameter,
         ) from None

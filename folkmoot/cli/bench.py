@@ -39,14 +39,14 @@ COLUMNS = {
     type=Number(min=0.1, max=600),
     default=3.0,
     metavar="SECONDS",
-    help="For each workload.  [default 3]",
+    help="Duration of each workload.  [default 3]",
 )
 @click.option(
     "--tasks",
     type=Whole(1, 10_000),
     default=64,
     metavar="N",
-    help="Operations under way at once.  [default 64]",
+    help="Concurrent operations.  [default 64]",
 )
 @click.option(
     "--bytes",
@@ -54,14 +54,14 @@ COLUMNS = {
     type=Whole(0, 100_000),
     default=100,
     metavar="N",
-    help="Size of a value.  [default 100]",
+    help="Value size in bytes.  [default 100]",
 )
 @click.pass_obj
 def bench(options: Options, seconds: float, tasks: int, size_bytes: int) -> int:
-    """Measure the cluster quickly: writes and reads per second, and how long one takes.
+    """Measure read and write throughput and latency.
 
-    Reads are linearizable. It writes 1000 keys of a map of its own, "folkmoot-bench", and deletes
-    it again.
+    Reads are linearizable. The benchmark writes 1000 keys to the map "folkmoot-bench" and
+    deletes the map afterwards.
     """
     import anyio
 

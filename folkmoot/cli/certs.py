@@ -25,26 +25,27 @@ _directory = click.option(
     type=click.Path(file_okay=False, path_type=Path),
     default=Path(DIRECTORY),
     metavar="DIR",
-    help=f"The authority's folder.  [default {DIRECTORY}]",
+    help=f"Directory of the certificate authority.  [default {DIRECTORY}]",
 )
 
 
 @click.group(cls=CliGroup)
 def certs() -> None:
-    """Make and show certificates, by which servers and clients know each other."""
+    """Create and inspect TLS certificates for servers and clients."""
 
 
 @certs.command(cls=CliCommand)
-@click.option("--cluster", default="default", type=NAME, help="Its name.  [default 'default']")
+@click.option("--cluster", default="default", type=NAME, help="Cluster name.  [default 'default']")
 @click.option(
-    "--days", type=Whole(1, 36_500), default=3650, help="So long it lasts.  [default 3650]"
+    "--days", type=Whole(1, 36_500), default=3650, help="Days until it expires.  [default 3650]"
 )
 @_directory
 @click.pass_obj
 def init(options: Options, cluster: str, days: int, directory: Path) -> None:
-    """Make a cluster's authority, which signs all certificates.
+    """Create the cluster's certificate authority (CA).
 
-    Whoever has its key, ca.key, can make himself a server: keep it where no server runs.
+    Anyone with its private key, ca.key, can impersonate a server. Keep that file off the server
+    hosts.
     """
     found = _certificates().make_authority(directory, cluster, days)
     options.applied = "yes"
@@ -56,18 +57,24 @@ def init(options: Options, cluster: str, days: int, directory: Path) -> None:
 @certs.command(cls=CliCommand)
 @click.argument("role", type=click.Choice(["node", "client"]))
 @click.argument("name", type=NAME)
-@click.option("--days", type=Whole(1, 3650), default=365, help="So long it lasts.  [default 365]")
 @click.option(
-    "--host", "hosts", multiple=True, help="A name or address by which browsers reach a server."
+    "--days", type=Whole(1, 3650), default=365, help="Days until it expires.  [default 365]"
+)
+@click.option(
+    "--host",
+    "hosts",
+    multiple=True,
+    help="Host name or IP address that browsers use to reach the server.",
 )
 @_directory
 @click.pass_obj
 def issue(
     options: Options, role: Any, name: str, days: int, hosts: tuple[str, ...], directory: Path
 ) -> None:
-    """Make what the server or client NAME needs, in a folder of its own: DIR/ROLE-NAME.
+    """Issue a certificate for the server or client NAME.
 
-    Issued again under the same name it is renewed; what runs reads the new files by itself.
+    The files are written to DIR/ROLE-NAME. To renew a certificate, issue it again with the same
+    name. Running processes reload the files automatically.
     """
     folder, found = _certificates().issue(directory, role, name, days, hosts)
     options.applied = "yes"
@@ -81,7 +88,10 @@ def issue(
 @click.argument("path", type=click.Path(path_type=Path))
 @click.pass_obj
 def show(options: Options, path: Path) -> None:
-    """Say whose the certificate PATH is, a file or its folder, and until when it lasts."""
+    """Show a certificate's identity and validity period.
+
+    PATH is a certificate file or its directory.
+    """
     found = _certificates().show(path)
     options.out.show(
         _row(found, path),
@@ -94,7 +104,7 @@ def _certificates() -> ModuleType:
         from folkmoot import certificates
     except ImportError:
         raise UsageError(
-            "certificates need the package cryptography: pip install 'folkmoot[certs]'"
+            "this command requires the cryptography package: pip install 'folkmoot[certs]'"
         ) from None
     return certificates
 

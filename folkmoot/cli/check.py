@@ -38,12 +38,14 @@ class _Plugin(CliCommand):
 
 @click.command(cls=_Plugin)
 @click.argument("files", nargs=-1, type=click.Path(path_type=Path))
-@click.option("--warning", multiple=True, metavar="NAME=N", help="Warn at this value.")
-@click.option("--critical", multiple=True, metavar="NAME=N", help="Be critical at this value.")
-@click.option("--html", type=click.Path(path_type=Path), help="FILES: draw what was found.")
-@click.option("--skew", type=SECONDS, help="FILES: how far the clocks of machines may differ.")
-@click.option("--seconds", type=SECONDS, help="FILES: the time for each resource.  [default: 60]")
-@click.option("--black-box", is_flag=True, help="FILES: allow orders other than that of the log.")
+@click.option("--warning", multiple=True, metavar="NAME=N", help="Set a warning threshold.")
+@click.option("--critical", multiple=True, metavar="NAME=N", help="Set a critical threshold.")
+@click.option("--html", type=click.Path(path_type=Path), help="With FILES: write an HTML report.")
+@click.option("--skew", type=SECONDS, help="With FILES: maximum clock difference between hosts.")
+@click.option("--seconds", type=SECONDS, help="With FILES: time limit per resource.  [default: 60]")
+@click.option(
+    "--black-box", is_flag=True, help="With FILES: allow orders other than the log order."
+)
 @click.pass_obj
 def check(
     options: Options,
@@ -53,20 +55,22 @@ def check(
     critical: tuple[str, ...],
     **of_files: Any,
 ) -> int:
-    """Say in a line whether all is well. Exits with 0 OK, 1 WARNING, 2 CRITICAL or 3 UNKNOWN.
+    """Check cluster health, or check a recorded history for linearizability.
 
-    It is critical without a leader, and while that refuses writes. The limits, each N or none:
+    Without FILES, prints one line and exits with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3
+    (UNKNOWN). A cluster is critical if it has no leader or the leader rejects writes. Each
+    threshold is a number or `none`:
 
     \b
       NAME                                        warning  critical
-      down         members that do not answer           1
-      lag          entries that one is behind      100000
-      clients      % of those that one takes           80        95
-      disk         MB left above the reserve          500
-      certificate  days left                           21         3
+      down         unreachable members                  1
+      lag          entries a member is behind      100000
+      clients      % of the connection limit           80        95
+      disk         MB free above the reserve          500
+      certificate  days until expiry                   21         3
 
-    With FILES that clients have recorded, it checks that every answer in them could have come from
-    one correct server. Exits with 0 linearizable, 2 violation or 3 undecided.
+    With FILES recorded by clients, checks that a single correct server could have returned every
+    result. Exits with 0 (linearizable), 2 (violation) or 3 (undecided).
 
     \b
       folkmoot check --warning disk=5000 --critical down=2
@@ -74,13 +78,15 @@ def check(
     """
     try:
         if files and (warning or critical):
-            raise UsageError("--warning and --critical are for a running cluster: give no FILES")
+            raise UsageError(
+                "--warning and --critical are for a running cluster and cannot be used with FILES"
+            )
         if files:
             from folkmoot.cli.check_history import check_files
 
             return check_files(options.out, files, **of_files)
         if any(of_files.values()):
-            raise UsageError("these options are for a recorded history: name its FILES")
+            raise UsageError("these options are for a recorded history: specify its FILES")
     except UsageError as error:
         return _report(options, [(State.UNKNOWN, str(error), "")], [])
     return _check_cluster(options, warning, critical)
@@ -110,7 +116,10 @@ def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
         for text in texts:
             name, _, number = text.partition("=")
             if name not in found or not (number.isdecimal() or number == "none"):
-                raise UsageError(f"{text!r} is no limit: write NAME=N for {', '.join(found)}")
+                raise UsageError(
+                    f"{text!r} is not a valid threshold: use NAME=N, where NAME is one of "
+                    f"{', '.join(found)}"
+                )
             limit = found[name].sign * math.inf if number == "none" else float(number)
             found[name] = found[name]._replace(limits={**found[name].limits, state: limit})
     return found

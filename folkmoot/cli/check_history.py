@@ -35,7 +35,7 @@ def check_files(
 ) -> int:
     """Check and report; return the exit code. Raises UsageError."""
     if html is not None and html.suffix not in (".html", ".htm"):  # it may be a history
-        raise UsageError(f"--html {html}: name a file that ends in .html")
+        raise UsageError(f"--html {html}: the file name must end in .html")
     history = read(files, skew)
     total = sum(len(resource.calls) for resource in history.resources)
     with closing(ProgressLine("checking", total, unit="calls", is_quiet=out.as_json)) as bar:
@@ -44,7 +44,7 @@ def check_files(
         )
     notes = list(history.notes)
     if any(one.checked + one.unknown < one.calls for one in report.tallies.values()):
-        notes.append('some answers are not checked: see "What is checked" in docs/histories.md')
+        notes.append("some results were not checked: see docs/testing.md")
     if report.verdict is Verdict.VIOLATION:
         notes.append("a writer that was not recorded in these files looks like a violation, too")
     if html is not None:
@@ -52,7 +52,7 @@ def check_files(
             html.touch(0o600)  # it shows recorded values
             html.write_text(picture(report, notes), encoding="utf-8", errors="replace")
         except OSError as error:
-            raise UsageError(f"--html {html}: {error.strerror}; name another file") from None
+            raise UsageError(f"--html {html}: {error.strerror}; choose another file") from None
         notes.append(f"the picture is in {html}")
     elif report.findings:
         notes.append("--html picture.html draws this")

@@ -91,7 +91,7 @@ async def run_guarded(
                 if terminal.is_given and _exit_code(process) == 128 + signal.SIGINT:
                     signals.told_to_end = True  # Ctrl-C, which has reached only the command
                 if not await _all_end(process, descendants, stop_timeout_s):
-                    logger.warning("%s has left processes behind: they are ended", command[0])
+                    logger.warning("%s left processes running; terminating them", command[0])
         finally:
             with anyio.CancelScope(shield=True):
                 await _end(process, descendants, 0.0 if patience.cancel_called else grace_s)
@@ -155,7 +155,9 @@ async def _wait(
         if pid and os.WSTOPSIG(status) in (signal.SIGTTIN, signal.SIGTTOU):
             wants_terminal = not terminal.give()
             if wants_terminal:
-                logger.warning("the command waits for the terminal, and holds on meanwhile: `fg`")
+                logger.warning(
+                    "the command is waiting for the terminal and keeps its grant; run `fg`"
+                )
         elif wants_terminal:
             wants_terminal = not terminal.give()
         if anyio.current_time() >= reap_at:
@@ -181,7 +183,9 @@ async def _kill(process: subprocess.Popen[bytes], descendants: Descendants) -> N
             _signal_all(process, descendants, signal.SIGKILL)
             await anyio.sleep(0.01)
         return
-    logger.warning("a process of the command cannot be ended: it is another user's, or hangs")
+    logger.warning(
+        "cannot terminate a process of the command: it belongs to another user or is stuck"
+    )
 
 
 async def _all_end(

@@ -12,18 +12,20 @@ from folkmoot.config_sources import DEFAULT, HIDDEN, SETTINGS, Given, Loaded, fr
 
 @click.group(cls=CliGroup)
 def config() -> None:
-    """Show or check the configuration."""
+    """Show or validate the configuration."""
 
 
 @config.command()
-@click.option("--origin", is_flag=True, help="Say where each value came from.")
-@click.option("--set", "assignments", multiple=True, metavar="NAME=VALUE", help="Change a setting.")
+@click.option("--origin", is_flag=True, help="Show the source of each value.")
+@click.option(
+    "--set", "assignments", multiple=True, metavar="NAME=VALUE", help="Override a setting."
+)
 @click.pass_obj
 def show(options: Options, origin: bool, assignments: tuple[str, ...]) -> None:
-    """Print the settings in effect, as a TOML file that could be used itself.
+    """Print the effective settings as a valid TOML file.
 
-    They come from the file of --config, then the environment (FOLKMOOT_RAFT_HEARTBEAT_S and its
-    like), then flags; the last one that gives a value wins.
+    Flags override environment variables (such as FOLKMOOT_RAFT_HEARTBEAT_S), which override the
+    --config file.
     """
     loaded = options.load(from_assignments(assignments, "--set"))
     if options.json:
@@ -44,7 +46,10 @@ def show(options: Options, origin: bool, assignments: tuple[str, ...]) -> None:
 @click.argument("file", type=click.Path(dir_okay=False))
 @click.pass_obj
 def validate(options: Options, file: str) -> None:
-    """Check a configuration file (with the environment as it is) and say what it is for."""
+    """Validate a configuration file.
+
+    Applies the current environment, and prints the node and cluster that the file describes.
+    """
     options.config = file
     loaded = options.load()
     node = loaded.node

@@ -24,15 +24,15 @@ if TYPE_CHECKING:
 
 _map = click.argument("map_name", metavar="MAP", type=NAME)
 _key = click.argument("key", type=NAME)
-_raw = click.option("--raw", is_flag=True, help="The bytes as they are stored, unchanged.")
+_raw = click.option("--raw", is_flag=True, help="Use the stored bytes, without a codec.")
 type_option = click.option(
     "--type",
     "type_",
     type=click.Choice(["text", "int", "json", "bytes"]),
-    help="What it is.  [default: what is there now; text where nothing is]",
+    help="Value type.  [default: the type of existing values, or text]",
 )
 _prefix = click.option(
-    "--prefix", default="", type=NAME, metavar="TEXT", help="Only keys that begin so."
+    "--prefix", default="", type=NAME, metavar="TEXT", help="Only keys with this prefix."
 )
 
 
@@ -50,9 +50,10 @@ async def _values_of(values: Map[bytes], options: Options) -> TypedValues:
 @click.argument("key", type=KEY)
 @click.pass_obj
 def get(options: Options, raw: bool, map_name: str, key: str) -> int:
-    """Print the value of KEY. Exits with 1 when it is absent.
+    """Print the value of KEY. Exits with 1 if the key does not exist.
 
-    Text is printed as it is and other values as JSON. With --json: key, value, version, ttl.
+    Strings are printed unchanged, and other values as JSON. With --json, the fields are key,
+    value, version and ttl.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -86,13 +87,13 @@ async def _absent(cluster: Cluster, options: Options, map_name: str, key: str) -
     "--ttl",
     type=SECONDS,
     metavar="SECONDS",
-    help="Delete it again after so long.",
+    help="Expire the key after this many seconds.",
 )
 @click.option(
     "--if-version",
     type=Whole(min=0),
     metavar="N",
-    help="Only over this version; 0: only where it is absent.",
+    help="Set only if the key has this version; 0 means it must not exist.",
 )
 @_map
 @_key
@@ -108,18 +109,18 @@ def set_(
     key: str,
     value: str,
 ) -> int:
-    """Set KEY to VALUE ("-": what comes in on standard input). Prints the revision.
+    """Set KEY to VALUE and print the revision. A VALUE of "-" reads standard input.
 
-    VALUE is stored as what KEY has now, else as the map's other values are: a number where they are
-    numbers, an object where they are objects (typed as JSON), and text in a new map. What would not
-    fit is refused, unless --type says what it is.
+    VALUE gets the type of the key's current value or, for a new key, of the map's other values.
+    In an empty map it is a string. Write objects as JSON. A value of a different type is
+    rejected unless you pass --type.
 
     \b
     folkmoot set greetings me hello
     folkmoot set stock apples 3 --type int
     folkmoot set users ada '{"name": "Ada", "age": 36}' --type json
 
-    Exits with 1 when --if-version did not hold.
+    Exits with 1 if --if-version does not match.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -154,12 +155,14 @@ def value_of(word: str) -> bytes:
 
 
 @click.command("del", cls=DataCommand)
-@click.option("--if-version", type=Whole(min=1), metavar="N", help="Only this version.")
+@click.option(
+    "--if-version", type=Whole(min=1), metavar="N", help="Delete only if the key has this version."
+)
 @_map
 @_key
 @click.pass_obj
 def delete(options: Options, if_version: int | None, map_name: str, key: str) -> int:
-    """Delete KEY. Prints the revision; exits with 1 when it was absent."""
+    """Delete KEY and print the revision. Exits with 1 if the key does not exist."""
     from folkmoot.cli.connect import with_cluster
 
     async def use(cluster: Cluster) -> int:
@@ -180,7 +183,7 @@ def delete(options: Options, if_version: int | None, map_name: str, key: str) ->
 @_map
 @click.pass_obj
 def keys(options: Options, prefix: str, map_name: str) -> int:
-    """List the keys of a map, in order, as they were at one revision."""
+    """List the keys of a map in order, as of a single revision."""
     from folkmoot.cli.connect import with_cluster
 
     async def use(cluster: Cluster) -> int:
@@ -204,9 +207,9 @@ def keys(options: Options, prefix: str, map_name: str) -> int:
 @_map
 @click.pass_obj
 def items(options: Options, prefix: str, raw: bool, map_name: str) -> int:
-    """Print the keys of a map with their values, in order: one line each, key and value.
+    """List the keys and values of a map in key order, one pair per line.
 
-    It is read page by page, however large it is: what changes meanwhile may be in it or not.
+    The map is read in pages, so concurrent changes may or may not appear.
     """
     from folkmoot.cli.connect import with_cluster
     from folkmoot.cli.values import SAMPLES, TypedValues
@@ -244,20 +247,21 @@ async def _pages(
 
 @click.command(cls=DataCommand)
 @_prefix
-@click.option("--initial", is_flag=True, help="Begin with what is there.")
-@click.option("--count", type=Whole(min=1), metavar="N", help="End after so many.")
+@click.option("--initial", is_flag=True, help="Print the current contents first.")
+@click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many events.")
 @_raw
 @_map
 @click.pass_obj
 def watch(
     options: Options, prefix: str, initial: bool, count: int | None, raw: bool, map_name: str
 ) -> int:
-    """Follow the changes of a map until Ctrl-C, missing none.
+    """Stream every change to a map until Ctrl-C.
 
     \b
-    In a pipe:  revision  set                  key  value
-                revision  removed or expired   key  value before
-                revision  resync               and a line "state" for each key there is
+    Piped output:
+      revision  set                  key  value
+      revision  removed or expired   key  previous value
+      revision  resync               followed by a "state" line for each key
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -307,7 +311,10 @@ def tell_change(
 @click.argument("number", metavar="[N]", type=Whole(), required=False)
 @click.pass_obj
 def counter(options: Options, name: str, action: str, number: int | None) -> int:
-    """Print the counter NAME, add N (1; it may be negative) to it, or set it to N."""
+    """Print the counter NAME, add N to it, or set it to N.
+
+    For `add`, N defaults to 1 and may be negative.
+    """
     from folkmoot.cli.connect import with_cluster
 
     if action == "get" and number is not None:

@@ -35,16 +35,17 @@ CAUGHT_UP_LAG = 50
 
 
 @click.command(cls=CliCommand)
-@click.option("--quick", is_flag=True, help="Half as long.")
+@click.option("--quick", is_flag=True, help="Run for half the time.")
 @click.pass_obj
 def demo(options: Options, quick: bool) -> int:
-    """Watch three servers agree, lose their leader, and lose nothing else.
+    """Run a three-server failover demo.
 
-    Starts three real servers on this machine, in a temporary directory, and clients that count,
-    write a map, take a lock, elect a leader and publish. Then it kills the leading server with
-    SIGKILL, and at the end compares all that was acknowledged with what is there. Takes about 20
-    seconds; exits with 0 only if nothing was lost, nothing was done twice and no lock had two
-    holders.
+    Starts three local servers in a temporary directory, with clients that use a counter, map,
+    lock, election and topic. Kills the leader with SIGKILL, then compares every acknowledged
+    operation with the final state.
+
+    Takes about 20 seconds. Exits with 0 only if nothing was lost or applied twice, and no lock
+    had two holders.
     """
     from folkmoot.cli import running
     from folkmoot.cli.processes import local_cluster

@@ -18,8 +18,8 @@ _LINES_ABOVE = 19
 _HAPPENINGS_MIN = 3
 
 NEXT = (
-    ("folkmoot up", "a cluster of your own on this machine"),
-    ("folkmoot status --watch", "what you just saw, of any cluster"),
+    ("folkmoot up", "start a local development cluster"),
+    ("folkmoot status --watch", "show this live view for any cluster"),
     ("folkmoot --help", "all commands"),
 )
 

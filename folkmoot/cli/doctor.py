@@ -30,13 +30,14 @@ _COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red", "UNKNOWN": "b
 @server_options
 @click.pass_obj
 def doctor(options: Options, /, **given: Any) -> int:
-    """Examine a server's machine, or a running cluster, and say what to do about each finding.
+    """Diagnose a server's host or a running cluster, and suggest fixes.
 
     \b
-    folkmoot doctor --config node-1.toml       as `folkmoot server`, before or after its start
-    folkmoot doctor --url folkmoot://a,b,c     from anywhere
+    folkmoot doctor --config node-1.toml       on the host, with the server's options
+    folkmoot doctor --url folkmoot://a,b,c     from any host
 
-    It changes nothing. Exits with 1 if something is critical; warnings leave it at 0.
+    The host check also works before the server starts. Nothing is modified. Exits with 1 if a
+    finding is critical, and with 0 otherwise.
     """
     checkup, _ = _check_up(options, given)
     rows = checkup.rows
@@ -52,10 +53,11 @@ def doctor(options: Options, /, **given: Any) -> int:
 @server_options
 @click.pass_obj
 def debug(options: Options, /, file: Path | None, **given: Any) -> None:
-    """Write all that a maintainer needs into one JSON file, also of a cluster that is down.
+    """Write diagnostics for a bug report to a JSON file. Works even if the cluster is down.
 
-    It has the findings of `doctor`, and of each member its settings, machine, counters and last
-    events. It has addresses, paths and the names of broken resources; no keys, values or secrets.
+    The file contains the findings of `doctor`, and each member's settings, host details,
+    counters and recent events. It includes addresses, paths and the names of broken resources,
+    but no keys, values or secrets.
     """
     from folkmoot.cli.output import to_json
     from folkmoot.core.server.self_report import host_facts, settings_of
@@ -78,11 +80,12 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
         with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
             opened.write(to_json(bundle, indent=1).encode(errors="backslashreplace") + b"\n")
     except OSError as error:
-        raise UsageError(f"{file}: {error.strerror}; name another file") from None
+        raise UsageError(f"{file}: {error.strerror}; choose another file") from None
     whole = sum("host" in one for one in checkup.reports.values())
     if checkup.view is None or whole < len(checkup.view.members):
         options.notice(
-            f"full reports of members: only {whole}; one that runs tells an administrator"
+            f"full reports of members: only {whole}; a full report requires a running member and "
+            "admin permission"
         )
     options.out.show({"file": str(file), "reports": whole}, str(file))
 

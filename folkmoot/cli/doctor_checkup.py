@@ -26,7 +26,7 @@ from folkmoot.views.problems import MEASURES, State, problems_of
 HERE, CLUSTER = "this machine", "the cluster"
 _TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
 """In the error of a connection: something listens there."""
-_UPGRADE = "Another release runs there: install the same everywhere, as docs/upgrading.md says."
+_UPGRADE = "It runs a different release. Install the same one everywhere; see docs/upgrading.md."
 _unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
 
 
@@ -61,7 +61,8 @@ class Checkup:
             is_early = server is not None and is_silent
             text = f"not started yet? {error}" if is_early else str(error)
             advice = (
-                "Check the addresses and the certificate. To examine a server, give its options."
+                "Check the addresses and the certificate. To diagnose a host, pass its server's "
+                "options."
             )
             advice = _UPGRADE if OTHER_RELEASE in text else advice
             self.findings[CLUSTER].append(judged("servers", text, advice, fails=not is_early))
@@ -84,7 +85,7 @@ class Checkup:
         try:
             anyio.run(lambda: look(_addresses(options, server), timeout_s=2.0))
         except FolkmootError as error:
-            advice = "Issue it with the authority of this cluster."
+            advice = "Issue the certificate with this cluster's CA."
             self.findings[HERE].append(judged("certificate", str(error), advice, fails=True))
 
     async def _ask(self, addresses: list[str], timeout_s: float) -> None:
@@ -93,7 +94,7 @@ class Checkup:
         answered_s = _unix_s()
         for member in view.members:
             if member.status is None:
-                advice = "Run `folkmoot doctor` on its machine, with its options."
+                advice = "Run `folkmoot doctor` on its host, with the server's options."
                 advice = _UPGRADE if OTHER_RELEASE in member.trouble else advice
                 self.findings[f"member {member.node_id}"] = [
                     judged("answer", member.trouble, advice, warns=True)
@@ -111,7 +112,7 @@ class Checkup:
         try:
             report = await ask_member(member, "report", timeout_s=timeout_s)
         except FolkmootError as error:
-            advice = "It tells more to an administrator, once it has had a leader."
+            advice = "Details require admin permission, and a member that has seen a leader."
             return [Finding(State.UNKNOWN, "its machine", str(error), advice)]
         self.reports[member.node_id] = report
         return list(diagnosis.of_report(report))
@@ -120,7 +121,9 @@ class Checkup:
         if not any(one.voter for one in view.members):
             awaited = view.best.get("configuration", {}).get("waiting_for", {})
             text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
-            advice = "It begins once all of its first members run, and accept each other."
+            advice = (
+                "The cluster starts when all initial members are running and accept each other."
+            )
             yield judged("health", text, advice, warns=True)
             return
         if any(
@@ -142,7 +145,7 @@ class Checkup:
         )
         rafts = {at: one["settings"]["raft"] for at, one in self.reports.items() if "host" in one}
         if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
-            advice = "Give all the same raft.election_timeout_s: leases rely on it."
+            advice = "Use the same raft.election_timeout_s on all members: leases rely on it."
             yield diagnosis.of_agreement("election timeout", timeouts, advice)
 
 

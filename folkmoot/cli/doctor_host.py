@@ -70,7 +70,7 @@ def examine(
             yield judged(
                 topic,
                 text,
-                "Mend that for the server's user, and run this as that user.",
+                "Fix this for the server's user, and run this command as that user.",
                 fails=True,
             )
 
@@ -80,7 +80,7 @@ def _clock() -> Iterator[Finding]:
         state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # zeros: only asks
         if state >= 0:
             text = "not synchronized" if state == _TIME_ERROR else "synchronized"
-            advice = "Run NTP: certificates, tokens and schedules go by the time of day."
+            advice = "Run NTP: certificates, tokens and schedules depend on the system clock."
             yield judged("clock", text, advice, warns=state == _TIME_ERROR)
 
 
@@ -103,7 +103,7 @@ def _audit(config: NodeConfig) -> Iterator[Finding]:
 def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding]:
     """Find a data directory or a certificate that is not this member's."""
     directory, address = Path(config.data_dir or ""), config.member().peer_address
-    advice = "Mount or name the right data_dir. If it is lost, start with --join on an empty one."
+    advice = "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
     wrong = partial(judged, "identity", advice=advice, fails=True)
     if holder := holder_of(directory):
         yield wrong(f"{directory} is held by {holder}, which does not answer as this member")
@@ -112,7 +112,7 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
         found = manifest.load_manifest(DirectoryFiles(directory)).identity
     if found is None or found.is_blank:
         if status.get("cluster_id") and not config.join.addresses:
-            yield wrong(f"the cluster has begun, and {directory} is new")
+            yield wrong(f"the cluster already exists, but {directory} is new")
         return
     if status.get("cluster_id") and found.cluster_id.hex() not in ("", status["cluster_id"]):
         yield wrong(f"{directory} belongs to another cluster")
@@ -121,7 +121,9 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
     known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
     own, wanted = credentials_in(config.tls, of_server=True), known.get(found.node_id)
     if own and wanted and own.subject != wanted:
-        yield wrong(f"the certificate is of {own.subject}", advice=f"Give it that of {wanted}.")
+        yield wrong(
+            f"the certificate belongs to {own.subject}", advice=f"Use the certificate of {wanted}."
+        )
 
 
 def _disk(config: NodeConfig) -> Iterator[Finding]:
@@ -170,7 +172,7 @@ def _addresses(config: NodeConfig) -> Iterator[Finding]:
             try:
                 socket.getaddrinfo(*parse_address(address))
             except OSError as error:
-                advice = "Correct it, or make the name known before that server starts."
+                advice = "Correct the name, or make it resolvable before that server starts."
                 yield judged("addresses", f"{address}: {cause_of(error)}", advice, warns=True)
 
 
@@ -187,7 +189,9 @@ def _ports(config: NodeConfig) -> Iterator[Finding]:
             trouble = cause_of(error) if error else ""
             if [*addresses.values()].count(address) > 1:
                 trouble = "it is given twice"
-            advice = f"Give a free address of this machine ({setting}), or end what listens there."
+            advice = (
+                f"Use a free address on this host ({setting}), or stop the process that uses it."
+            )
             yield judged("ports", f"{address}: {trouble or 'free'}", advice, fails=bool(trouble))
 
 

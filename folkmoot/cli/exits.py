@@ -106,12 +106,14 @@ class Failure(NamedTuple):
 
 
 _ANOTHER = (
-    "is it running? `folkmoot up` starts a cluster here, to try things out; --url or FOLKMOOT_URL "
-    "names another"
+    "check that the cluster is running and that --url or FOLKMOOT_URL is correct; `folkmoot up` "
+    "starts a local cluster"
 )
 OTHER_RELEASE = "speaks protocol version"
 """In the error of a connection to a server of another release."""
-_RELEASES = "the servers run another release: use its command line, and see docs/upgrading.md"
+_RELEASES = (
+    "the servers run another release: use the CLI of that release, and see docs/upgrading.md"
+)
 _TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs/security.md"
 # Matched by text: a timeout quotes the cause for each address, and a cause can come from a server
 # of an older release.
@@ -132,22 +134,30 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
     (
         errors.LockTimeout,
         ExitCode.NOT_GRANTED,
-        "`folkmoot inspect NAME` shows who holds it and who waits",
+        "`folkmoot inspect NAME` shows the holder and waiters",
     ),
     (
         errors.SemaphoreTimeout,
         ExitCode.NOT_GRANTED,
-        "`folkmoot inspect NAME` shows who holds permits and who waits",
+        "`folkmoot inspect NAME` shows the permit holders and waiters",
     ),
-    (errors.TaskTimeout, ExitCode.NOT_GRANTED, "`folkmoot inspect NAME` shows what is in it"),
-    (errors.ElectionTimeout, ExitCode.NOT_GRANTED, "`folkmoot inspect NAME` shows who leads"),
+    (
+        errors.TaskTimeout,
+        ExitCode.NOT_GRANTED,
+        "`folkmoot inspect NAME` shows the state of the queue",
+    ),
+    (
+        errors.ElectionTimeout,
+        ExitCode.NOT_GRANTED,
+        "`folkmoot inspect NAME` shows the current leader",
+    ),
     (errors.OperationTimeout, ExitCode.UNAVAILABLE, "`folkmoot status` shows which members are up"),
     (errors.GrantLost, ExitCode.GRANT_LOST, ""),
     (errors.SessionEnded, ExitCode.UNAVAILABLE, "nothing was applied: it is safe to try again"),
     (
         errors.OutcomeUnknown,
         ExitCode.OUTCOME_UNKNOWN,
-        "it was applied once or not at all: look before you repeat it",
+        "it was applied once or not at all: check the state before you retry",
     ),
     (errors.ResourceTypeError, ExitCode.REFUSED, "`folkmoot ls` shows the type of each name"),
     (errors.PermissionDenied, ExitCode.DENIED, ""),
@@ -158,7 +168,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
     (
         errors.RemoteProtocolError,
         ExitCode.PROTOCOL,
-        "is that the client address of a folkmoot server?",
+        "check that this is the client address of a Folkmoot server",
     ),
     (errors.DirectoryLocked, ExitCode.CANNOT_START, ""),
     (errors.NotAMember, ExitCode.CANNOT_START, ""),
@@ -168,7 +178,7 @@ _TABLE: tuple[tuple[type[errors.FolkmootError], ExitCode, str], ...] = (
     (
         errors.StorageFull,
         ExitCode.STORAGE,
-        "`folkmoot status` shows how much each server has free",
+        "`folkmoot status` shows each server's free space",
     ),
     (errors.StorageError, ExitCode.STORAGE, ""),
     (errors.UsageError, ExitCode.USAGE, ""),
@@ -196,7 +206,7 @@ def after_change(failure: Failure, applied: errors.Applied) -> Failure:
     return failure._replace(
         exit_code=ExitCode.OUTCOME_UNKNOWN,
         message=f"{failure.message}; before that, {done}",
-        hint="look before you repeat it",
+        hint="check the state before you retry",
         applied=applied,
     )
 

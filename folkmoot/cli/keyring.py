@@ -26,14 +26,14 @@ _file = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
 @click.group(cls=CliGroup)
 def keyring() -> None:
-    """Make and rotate the keys that encrypt log, snapshots and backups."""
+    """Manage the keys that encrypt the log, snapshots and backups."""
 
 
 @keyring.command()
 @_file
 @click.pass_obj
 def init(options: Options, file: Path) -> None:
-    """Make the keyring FILE, with one key.
+    """Create the keyring FILE with one key.
 
     \b
     folkmoot keyring init cluster.keys
@@ -41,7 +41,7 @@ def init(options: Options, file: Path) -> None:
     """
     with _alone_with(file):
         if file.exists():
-            raise UsageError(f"{file} is there already; `folkmoot keyring rotate` adds a key to it")
+            raise UsageError(f"{file} already exists; `folkmoot keyring rotate` adds a key to it")
         _add_key(options, file, _COMMENT.encode())
     options.notice("keep a copy in a safe place: without it, data and backups cannot be read")
 
@@ -50,7 +50,10 @@ def init(options: Options, file: Path) -> None:
 @_file
 @click.pass_obj
 def rotate(options: Options, file: Path) -> None:
-    """Add a new key to the keyring FILE. Servers change to it when they are restarted."""
+    """Add a new key to the keyring FILE.
+
+    Servers switch to the new key when they restart.
+    """
     from folkmoot.core.storage.keyring import Keyring
 
     Keyring.load(str(file))  # refuses what is no keyring
@@ -66,7 +69,10 @@ def rotate(options: Options, file: Path) -> None:
 @_file
 @click.pass_obj
 def show(options: Options, file: Path) -> None:
-    """List the ids and public keys in the keyring FILE. No secret is shown."""
+    """List the key ids and public keys in the keyring FILE.
+
+    Secret keys are not shown.
+    """
     from folkmoot.core.storage.keyring import Keyring
 
     found = Keyring.load(str(file))
@@ -78,13 +84,14 @@ def show(options: Options, file: Path) -> None:
 
 @keyring.command()
 @_file
-@click.option("--wait", is_flag=True, help="Wait until all members use that key and no other.")
+@click.option("--wait", is_flag=True, help="Wait until all members use only the current key.")
 @click.pass_obj
 def status(options: Options, file: Path, wait: bool) -> int:
-    """Show how many bytes each member of the cluster has under each key.
+    """Show how many bytes each member stores under each key.
 
-    Exits with 0 if all members answer and all their data is under the current key of the keyring
-    FILE: the cluster needs no other then. Otherwise it says what is left to do, and exits with 1.
+    Exits with 0 if all members respond and all their data uses the current key of the keyring
+    FILE. The cluster then needs no older key. Otherwise prints the remaining steps and exits
+    with 1.
     """
     from folkmoot.cli import running
     from folkmoot.core.storage.keyring import Keyring
@@ -129,8 +136,8 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
         used = {one.storage["key"], *one.storage.get("bytes_by_key", ())} - {"plain"}
         if one.storage["key"] != wanted and (lacking := sorted(used - {*known})):
             return (
-                f"member {one.node_id} needs key {lacking[0]}, which this keyring lacks: it is an "
-                "old copy, or another one. Do NOT put it in the place of that member's"
+                f"member {one.node_id} needs key {lacking[0]}, which this keyring lacks: it is "
+                "outdated or unrelated. Do NOT replace that member's keyring with it"
             )
         if one.storage["key"] != wanted:
             return (

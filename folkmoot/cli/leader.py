@@ -18,13 +18,13 @@ POLL_INTERVAL_S = 0.05
 
 @click.group(cls=CliGroup)
 def leader() -> None:
-    """Show or move the cluster's leadership."""
+    """Show or transfer cluster leadership."""
 
 
 @leader.command()
 @click.pass_obj
 def show(options: Options) -> int:
-    """Print who leads: node, client address, term."""
+    """Print the leader's node id, client address and term."""
     from folkmoot.cli import running
 
     return running.run(lambda signals: _show(options))
@@ -34,10 +34,10 @@ def show(options: Options) -> int:
 @click.argument("node", type=Whole(min=1), required=False)
 @click.pass_obj
 def transfer(options: Options, node: int | None) -> int:
-    """Hand leadership to the member NODE, or to the best follower, and wait until it leads.
+    """Transfer leadership to NODE or to the best follower.
 
-    Nothing is lost by it; writes wait for a few milliseconds. For ten election timeouts (5 s) after
-    it the next one is refused.
+    Waits for the transfer to finish. Writes pause for a few milliseconds, and none is lost.
+    Further transfers are rejected for ten election timeouts (5 s by default).
     """
     from folkmoot.cli import running
 
@@ -91,7 +91,7 @@ async def _leader(options: Options) -> tuple[MemberView, ClusterView]:
 
     view = await _look(options)
     if view.leader is None:
-        raise NoLeader(f"{view.up} of {len(view.members)} members answer, and none leads")
+        raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
     return view.leader, view
 
 

@@ -38,34 +38,36 @@ session_option = click.option(
     type=_seconds,
     default=10.0,
     metavar="SECONDS",
-    help="Out of contact for this long, it passes on.  [default 10]",
+    help="Lose the grant after this long without contact.  [default 10]",
 )
 grace_option = click.option(
     "--grace",
     type=Number(min=0),
     default=2.0,
     metavar="SECONDS",
-    help="From SIGTERM to SIGKILL when it is lost.  [default 2]",
+    help="Time from SIGTERM to SIGKILL if the grant is lost.  [default 2]",
 )
 stop_option = click.option(
     "--stop-timeout",
     type=Number(min=0),
     default=5.0,
     metavar="SECONDS",
-    help="Told to end by SIGTERM, it gets SIGKILL after so long.  [default 5]",
+    help="Time from SIGTERM to SIGKILL on shutdown.  [default 5]",
 )
 timeout_option = click.option(
     "--timeout",
     "wait",
     type=Number(min=0),
     metavar="SECONDS",
-    help="Give up when it is not granted by then.  [default: wait for ever]",
+    help="Maximum time to wait for the grant.  [default: no limit]",
 )
 
 
 @click.command(cls=GuardCommand)
-@click.option("--read", "side", flag_value="read", help="Beside others that --read it.")
-@click.option("--write", "side", flag_value="write", help="Alone, where others --read it.")
+@click.option("--read", "side", flag_value="read", help="Acquire a read-write lock in shared mode.")
+@click.option(
+    "--write", "side", flag_value="write", help="Acquire a read-write lock in exclusive mode."
+)
 @timeout_option
 @session_option
 @grace_option
@@ -83,21 +85,23 @@ def lock(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command while holding the lock NAME; exit as the command does.
+    """Run a command while holding the lock NAME, and return its exit code.
 
     \b
     folkmoot lock nightly -- ./report.sh
     folkmoot lock nightly --timeout 5 -- ./report.sh --all
     folkmoot lock site --read -- ./serve.sh        (and --write for maintenance)
 
-    The command finds the fencing token in FOLKMOOT_TOKEN and the lock's name in FOLKMOOT_LOCK. It
-    is a process group of its own: signals are passed on to it, and it is ended when the lock is
-    lost. SIGTERM ends both, and the next one has the lock at once.
+    The command gets the fencing token in FOLKMOOT_TOKEN and the lock name in FOLKMOOT_LOCK. It
+    runs in a separate process group, receives forwarded signals, and is terminated if the lock
+    is lost. SIGTERM stops the command and releases the lock.
 
     \b
-    75   not granted in time; the command did not run
-    79   lost while the command ran; the command was ended
-    126  the command cannot be executed        127  it was not found
+    Other exit codes:
+    75   timed out waiting for the lock; the command did not run
+    79   the lock was lost; the command was terminated
+    126  the command is not executable
+    127  the command was not found
     """
 
     def hold(cluster: Cluster) -> Guarded[Grant]:
@@ -122,7 +126,7 @@ def lock(
     "--permits",
     type=click.IntRange(min=1),
     metavar="N",
-    help="How many there are, if this is the first to use it.  [default 1]",
+    help="Number of permits, if this creates the semaphore.  [default 1]",
 )
 @timeout_option
 @session_option
@@ -141,13 +145,13 @@ def semaphore(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command while holding a permit of the semaphore NAME; exit as the command does.
+    """Run a command while holding a permit of the semaphore NAME, and return its exit code.
 
     \b
     folkmoot semaphore encoders -n 3 -- ./encode.sh film.mkv
 
-    So at most three run at once, wherever they were started. The command finds the semaphore's name
-    in FOLKMOOT_SEMAPHORE; all else is as under `folkmoot lock`.
+    In this example, at most three commands run at once across all hosts. The command gets the
+    semaphore name in FOLKMOOT_SEMAPHORE. Signals and exit codes work as for `folkmoot lock`.
     """
 
     times = Times(session_timeout, grace, stop_timeout)
@@ -162,8 +166,10 @@ def semaphore(
 
 @click.command(cls=GuardCommand)
 @timeout_option
-@click.option("--value", default="", metavar="TEXT", help="What others read of the leader.")
-@click.option("--once", is_flag=True, help="Exit with 79 when deposed, rather than run again.")
+@click.option("--value", default="", metavar="TEXT", help="Value to publish while leader.")
+@click.option(
+    "--once", is_flag=True, help="Exit with 79 if leadership is lost, instead of campaigning again."
+)
 @session_option
 @grace_option
 @stop_option
@@ -181,14 +187,14 @@ def elect(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command while being the leader of the election NAME.
+    """Run a command as the leader of the election NAME.
 
     \b
     folkmoot elect scheduler -- ./scheduler
 
-    When deposed the command is ended, and run again once elected again. When it ends by itself the
-    leadership is given up and its exit code returned. The command finds the fencing token in
-    FOLKMOOT_TOKEN and the election's name in FOLKMOOT_ELECTION.
+    If leadership is lost, the command is terminated, and restarted after re-election. When the
+    command exits, Folkmoot resigns and returns its exit code. The command gets the fencing token
+    in FOLKMOOT_TOKEN and the election name in FOLKMOOT_ELECTION.
     """
 
     times = Times(session_timeout, grace, stop_timeout)
@@ -201,7 +207,7 @@ def elect(
             except LeadershipLost as lost:
                 if once or signals.told_to_end:
                     raise
-                options.notice(f"{lost}; running again when elected again")
+                options.notice(f"{lost}; the command will restart after re-election")
             except PASSING as error:  # while it waited
                 if wait is not None:
                     raise
@@ -255,8 +261,8 @@ def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) 
     share = grace_s / session_timeout_s
     if share > GRACE_SHARE_MAX:
         raise ConfigError(
-            f"--grace {grace_s:g} does not fit into --session-timeout {session_timeout_s:g}: "
-            f"it must be at most {GRACE_SHARE_MAX * session_timeout_s:g}"
+            f"--grace {grace_s:g} is too long for --session-timeout {session_timeout_s:g}: it "
+            f"must be at most {GRACE_SHARE_MAX * session_timeout_s:g}"
         )
     return attrs.evolve(
         base, session_timeout_s=session_timeout_s, drift_margin=DRIFT_MARGIN + share

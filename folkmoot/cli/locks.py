@@ -36,11 +36,12 @@ class Task:
 
 @click.command(cls=CliCommand)
 @click.argument("prefix", default="", type=NAME)
-@click.option("--graph", is_flag=True, help="Show who waits for whom: only where somebody waits.")
+@click.option("--graph", is_flag=True, help="Show the wait-for graph of contended resources.")
 @click.pass_obj
 def locks(options: Options, prefix: str, graph: bool) -> int:
-    """List the locks, semaphores and elections that are held, whose names begin with PREFIX: type,
-    holder, for how many seconds, how many hold, and how many wait.
+    """List held locks, semaphores and elections whose names start with PREFIX.
+
+    Shows the type, holder, seconds held, and the numbers of holders and waiters.
     """
     from folkmoot.cli.connect import with_cluster
 

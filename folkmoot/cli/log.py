@@ -65,24 +65,23 @@ _RIGHT = {*SEGMENT_COLUMNS, *FILE_COLUMNS, "offset"} - {"segment", "file", "seal
 
 @click.group(cls=CliGroup)
 def log() -> None:
-    """Look at a member's data directory, or let its server start that cannot."""
+    """Inspect a member's data directory, or find out why its server cannot start."""
 
 
 @log.command()
 @click.argument("directory", type=click.Path(path_type=Path))
-@click.option("--entries", is_flag=True, help="List each batch and what is in it instead.")
+@click.option("--entries", is_flag=True, help="List log batches and their entries instead.")
 @click.option("--from", "first", type=int, default=1, metavar="INDEX", help="With --entries.")
-@click.option("--values", is_flag=True, help="With --entries: show the arguments, too.")
+@click.option("--values", is_flag=True, help="With --entries: include operation arguments.")
 @click.pass_obj
 def inspect(options: Options, directory: Path, entries: bool, first: int, values: bool) -> int:
-    """Show what is in the data directory DIRECTORY: log, snapshot, term and vote.
+    """Show the log, snapshot, term and vote in DIRECTORY.
 
-    With --entries, each batch of the log and what it holds. All of it is read and verified on the
-    way; damage is listed, and exits with 74.
+    Reads and verifies all data. Lists any corruption and exits with 74.
 
-    In a pipe: one line for each field; for each segment ("segment", name, first, last, batches,
-    entries, bytes, sealed); for each snapshot file ("snapshot", name, first, last, records,
-    entries, live, dead share, bytes); and for each finding ("found", file, offset, kind, what).
+    Piped output has one line per field, per segment ("segment", name, first, last, batches,
+    entries, bytes, sealed), per snapshot file ("snapshot", name, first, last, records, entries,
+    live, dead share, bytes) and per finding ("found", file, offset, kind, description).
     """
     found, files = _examined(options, directory)
     if entries:
@@ -99,13 +98,14 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
 @click.argument("directory", type=click.Path(path_type=Path))
 @click.pass_obj
 def verify(options: Options, directory: Path) -> int:
-    """Verify every checksum in the data directory DIRECTORY.
+    """Verify every checksum in DIRECTORY.
 
-    Hard state, MANIFEST, segments and the chain through them, snapshot files and what lives in
-    them. All that is wrong is listed, with file and offset. Exits with 0 if nothing is damaged,
-    else with
-    74. What the next start sets right by itself, such as a torn last write that was never
-    acknowledged, is listed as "repairable" and is no damage.
+    Checks the hard state, MANIFEST, log segments and their checksum chain, and snapshot files.
+    Lists each problem with its file and offset. Exits with 74 if data is corrupt, and with 0
+    otherwise.
+
+    Problems that the next start fixes automatically, such as a torn final write that was never
+    acknowledged, are listed as "repairable" and do not count as corruption.
     """
     found, _ = _examined(options, directory)
     rows = _finding_rows(found)
@@ -125,13 +125,12 @@ def verify(options: Options, directory: Path) -> int:
 def check(
     options: Options, directory: Path, machines: tuple[str, ...], singly_from: int | None
 ) -> int:
-    """Find the entry at which a server stops: replay the log in the data directory DIRECTORY.
+    """Find the log entry that crashes a server.
 
-    Its server must be stopped; nothing in the directory changes. Give the server's own --config and
-    --machine, too. It takes as long as the server's start, and as much memory.
+    Replays the log in DIRECTORY without modifying it. Stop the server first, and pass its
+    --config and --machine options. The replay takes as much time and memory as a server start.
 
-    Exits with 70 where an entry cannot be applied, and tells which one, what it was to do, and the
-    error.
+    If an entry cannot be applied, prints its index, operation and error, and exits with 70.
     """
     from folkmoot.cli import log_check
 
@@ -145,8 +144,8 @@ def check(
     if not heard.fault:
         for name, why in heard.broken.items():
             options.notice(
-                f"with these machines {name!r} is broken: {why}. If it is not on the other "
-                "members, a server would stop there"
+                f"with these machines {name!r} is broken: {why}. If it works on the other "
+                "members, a server would stop at this entry"
             )
         if heard.code == ExitCode.OK:
             options.out.show(
@@ -164,7 +163,7 @@ def check(
     "--until",
     callback=moment,
     metavar="INDEX|TIME",
-    help="The last entry that counts, or a time like 2026-12-24T03:00:11.  [default: all]",
+    help="Last log index to apply, or a time such as 2026-12-24T03:00:11.  [default: all]",
 )
 @machine_option
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
@@ -176,11 +175,11 @@ def replay(
     machines: tuple[str, ...],
     command: tuple[str, ...],
 ) -> int:
-    """Ask what was so at some entry, or time, of the log in the data directory DIRECTORY.
+    """Query the state at an earlier log index or time.
 
-    COMMAND is one that asks a cluster: ls (the default), inspect, explain, locks, get, keys,
-    items, counter, group, registry. Its server must be stopped, or DIRECTORY a copy; nothing in it
-    changes. What was before the log was last compacted is known no more.
+    COMMAND is ls (the default), inspect, explain, locks, get, keys, items, counter, group or
+    registry. Stop the server first, or use a copy of its data directory. DIRECTORY is not
+    modified. State from before the last compaction is not available.
     """
     from folkmoot.cli.app import program
     from folkmoot.cli.offline import stopped_member
@@ -189,7 +188,9 @@ def replay(
 
     words = [*command] or ["ls"]
     if words[0] not in ASKING:
-        raise click.UsageError(f"{words[0]!r} does not ask what is so: {', '.join(ASKING)} do")
+        raise click.UsageError(
+            f"{words[0]!r} cannot be used with `log replay`: use one of {', '.join(ASKING)}"
+        )
     kinds = [load_machine(text) for text in machines]
     with stopped_member(options, directory, kinds, MemoryFiles()) as member:
         options.past = past_cluster(state_as_of(options, member, until))
@@ -204,13 +205,14 @@ def replay(
 @click.argument("call")
 @click.pass_obj
 def quarantine(options: Options, directory: Path, index: int, resource: int, call: str) -> int:
-    """Break a resource at the entry at which it stops the servers, so that they can start.
+    """Quarantine a resource that crashes the servers.
 
-    `folkmoot log check` prints the whole line. Run it for EACH member, each with its own data
-    directory DIRECTORY and otherwise the same words, while all servers are stopped; then start
-    them. What was in the resource is lost, all else goes on. It is safe to repeat.
+    Stop all servers. Run the command printed by `folkmoot log check` for EVERY member, changing
+    only DIRECTORY, then start the servers. The resource is marked as broken and its contents are
+    lost. Other resources are not affected. It is safe to repeat the command.
 
-    INDEX is the entry, RESOURCE the resource's id, and CALL what its machine was asked for.
+    INDEX is the log index, RESOURCE the resource id, and CALL the state machine call that
+    failed.
     """
     from folkmoot.cli.log_quarantine import quarantine as mark
 
@@ -242,17 +244,17 @@ def _show_fault(options: Options, directory: Path, heard: Heard) -> None:
 def _what_to_do(heard: Heard) -> str:
     if heard.mark:
         return (
-            "to go on without this resource, stop all servers, run the line behind `next` for each "
-            "member, with its own directory, and start them"
+            "to continue without this resource, stop all servers, run the `next` command on each "
+            "member's directory, and restart them"
         )
     if heard.entry:
         return (
-            "no resource can be blamed for it; `folkmoot snapshot save FILE --data` saves what is "
-            "before it, for a new cluster"
+            "no single resource caused this; `folkmoot snapshot save FILE --data` saves the state "
+            "before this entry, for a new cluster"
         )
     return (
-        "it did not come to the log: the state of all resources may take more memory than this "
-        "machine has"
+        "the replay failed before it reached the log: the state may need more memory than this "
+        "host has"
     )
 
 
@@ -269,10 +271,12 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
     from folkmoot.core.storage.keyring import Keyring
 
     if not any((directory / name).exists() for name in ("MANIFEST", "hard_state", "log")):
-        raise UsageError(f"{directory} is no data directory of a member")
+        raise UsageError(
+            f"{directory} is not a Folkmoot data directory: specify a server's data_dir"
+        )
     holder = holder_of(directory)
     if holder:
-        options.notice(f"in use by {holder}: what is written just now may look torn")
+        options.notice(f"in use by {holder}: writes in progress may appear torn")
     files = DirectoryFiles(directory, Keyring.load(options.load().node.storage.keyring))
     with progress(options, "verifying", size_bytes_of(files)) as bar:
         for found in examine(files):

@@ -129,7 +129,9 @@ def find_fault(options: Options, directory: Path, more: Sequence[str]) -> Heard:
         ended = ending(heard.code)
         heard = _listen(options, directory, heard.batch, more)
         if heard.code == ExitCode.OK:
-            options.notice(f"the first try {ended}, the second was not: memory may be short here")
+            options.notice(
+                f"the first attempt {ended}, but the second was not: this host may be low on memory"
+            )
     if heard.code < 0:
         heard.fault = f"the process that replayed it {ending(heard.code)}"
     return heard

@@ -68,7 +68,7 @@ def _check(member: StoppedMember, fault: Fault) -> None:
     (batch, *_) = store.read(index, 1)
     row, operation = entry_in(batch, index)
     if operation is None:
-        raise UsageError(f"entry {index} is no command ({row['kind']}); {_COPY}")
+        raise UsageError(f"entry {index} is not a command ({row['kind']}); {_COPY}")
     reference, name, *_ = operation
     if name == TOGETHER:
         return  # a command behind it may have failed when it was tried

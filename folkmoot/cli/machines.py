@@ -18,7 +18,7 @@ machine_option = click.option(
     "machines",
     multiple=True,
     metavar="MODULE:CLASS",
-    help="A state machine of your own, beside the built-in ones; the same on all members.",
+    help="Load a custom state machine. Use the same ones on all members.",
 )
 
 
@@ -46,7 +46,7 @@ def load_machine(text: str) -> type[Machine]:
         if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
             raise wrong(f"{module_name} cannot be imported: {error}") from error
         raise wrong(
-            f"there is no module {error.name!r}, neither in the current folder nor installed for "
+            f"there is no module {error.name!r} in the current directory or installed for "
             f"{sys.executable}"
         ) from error
     except Exception as error:  # whatever its own code raises
@@ -55,5 +55,5 @@ def load_machine(text: str) -> type[Machine]:
     if found is None:
         raise wrong(f"{module_name} has no class {class_name!r}")
     if not (isinstance(found, type) and issubclass(found, Machine)):
-        raise wrong(f"{found!r} is no folkmoot.Machine")
+        raise wrong(f"{found!r} is not a folkmoot.Machine subclass")
     return found

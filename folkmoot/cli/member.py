@@ -43,23 +43,23 @@ COLUMNS = {
 }
 
 force_option = click.option(
-    "--force", is_flag=True, help="Also where those that are left do not answer."
+    "--force", is_flag=True, help="Proceed even if the remaining members do not respond."
 )
 node_argument = click.argument("node", type=Whole(min=1))
 
 
 @click.group(cls=CliGroup)
 def member() -> None:
-    """Show the members, or change who they are."""
+    """List or change cluster members."""
 
 
 @member.command()
 @click.pass_obj
 def ls(options: Options) -> int:
-    """List the members: node, part, addresses, state.
+    """List members with their role, addresses and state.
 
-    The part is voter, learner (it gets the log and has no vote) or joining (it will vote once it
-    has caught up).
+    The "part" column is voter, learner (replicates the log but does not vote) or joining
+    (becomes a voter after catching up).
     """
     from folkmoot.cli import running
 
@@ -68,13 +68,14 @@ def ls(options: Options) -> int:
 
 @member.command()
 @click.argument("address", metavar="HOST:PEERPORT,HOST:CLIENTPORT")
-@click.option("--replaces", type=Whole(min=1), metavar="N", help="Take the place of member N.")
-@click.option("--reader", is_flag=True, help="It serves reads only, and has no vote.")
+@click.option("--replaces", type=Whole(min=1), metavar="N", help="Replace member N.")
+@click.option("--reader", is_flag=True, help="Add a non-voting member that serves reads.")
 @click.pass_obj
 def add(options: Options, address: str, replaces: int | None, reader: bool) -> int:
-    """Say how to start a server that joins at ADDRESS, and wait until it is a member.
+    """Print the join command for a new server, and wait for it.
 
-    A server joins by itself when it is started so. This shows how far it is.
+    Run the printed command on the host at ADDRESS. The server joins automatically, and this
+    command shows its progress.
     """
     from folkmoot.cli import running
 
@@ -86,16 +87,19 @@ def add(options: Options, address: str, replaces: int | None, reader: bool) -> i
 @force_option
 @click.pass_obj
 def remove(options: Options, node: int, force: bool) -> int:
-    """Remove the member NODE. Its server hands over what it has, and stops."""
+    """Remove the member NODE.
+
+    Its server hands over its work and stops.
+    """
     return _run(options, "remove_member", node, is_forced=force, done=_is_gone)
 
 
 @member.command()
 @node_argument
-@click.option("--replaces", type=Whole(min=1), metavar="N", help="Take the place of member N.")
+@click.option("--replaces", type=Whole(min=1), metavar="N", help="Replace member N.")
 @click.pass_obj
 def promote(options: Options, node: int, replaces: int | None) -> int:
-    """Give the learner NODE a vote, as soon as it has caught up."""
+    """Make the learner NODE a voter once it has caught up."""
     return _run(options, "promote_member", node, replaces or 0, done=_votes)
 
 
@@ -104,7 +108,10 @@ def promote(options: Options, node: int, replaces: int | None) -> int:
 @force_option
 @click.pass_obj
 def demote(options: Options, node: int, force: bool) -> int:
-    """Take the vote of the member NODE. It goes on getting the log, and serves reads."""
+    """Make the voter NODE a learner.
+
+    It continues to replicate the log and serve reads.
+    """
     return _run(
         options,
         "demote_member",
@@ -119,9 +126,9 @@ def demote(options: Options, node: int, force: bool) -> int:
 @click.argument("new", type=Whole(min=1))
 @click.pass_obj
 def replace(options: Options, old: int, new: int) -> int:
-    """Put the learner NEW in the place of the member OLD, in one step.
+    """Replace the member OLD with the learner NEW in one step.
 
-    For a machine that is dead and has no learner to take its place, see `folkmoot member add`.
+    To replace a failed host when there is no learner, see `folkmoot member add`.
     """
     return _run(options, "promote_member", new, old, done=_votes)
 
@@ -171,7 +178,7 @@ async def _change(options: Options, change: Change) -> int:
         if _entry(view) >= entry:
             options.applied = "yes"
             return _show(options, view)
-        options.notice("another leader came, and knows nothing of it: it is asked, too")
+        options.notice("the leader changed; sending the request to the new leader")
 
 
 async def _begin(options: Options, view: ClusterView, change: Change) -> int:
@@ -195,7 +202,7 @@ async def _begin(options: Options, view: ClusterView, change: Change) -> int:
                 if entry:
                     return int(entry)
                 if anyio.current_time() >= give_up_at:
-                    text = "a majority of those who are to vote does not answer the leader"
+                    text = "the leader cannot reach a majority of the proposed voters"
                     raise Unavailable(text)
             except ConditionFailed:
                 former, view = _parts(view), await _look(options)
@@ -225,7 +232,7 @@ def _may_have_begun() -> Iterator[None]:
     except FolkmootError as error:
         if error.applied != "no":
             raise
-        raise OutcomeUnknown(f"the change may still come about: {error}") from error
+        raise OutcomeUnknown(f"the change may still take effect: {error}") from error
 
 
 async def _add(options: Options, address: str, replaces: int | None, *, reader: bool) -> int:
@@ -297,7 +304,7 @@ async def _until(
                 is_left = seen and found is None
                 if is_left or (_entry(view) >= entry > 0 and found and not found["joining"]):
                     news = [text for _, about, text in state["news"] if about == seen]
-                    said = "has left" if is_left else "was changed by somebody else meanwhile"
+                    said = "has left" if is_left else "was changed concurrently by another client"
                     raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
             leaves = f"member {seen} leaves" if seen else "waiting for the members to agree"
             text = leaves if seen or entry else "waiting for the new server"
@@ -353,16 +360,20 @@ def _leader(view: ClusterView) -> MemberView:
 
 def _no_leader(view: ClusterView) -> str:
     """Say why nobody leads, and what helps."""
-    text = f"{view.up} of {len(view.members)} members answer, and none leads"
+    text = f"no leader: {view.up} of {len(view.members)} members responded"
     down = [one.node_id for one in view.members if one.status is None]
     if not view.has_majority:
         return (
-            f"{text}, as a majority is missing. If it is lost for good: `folkmoot recover --help`"
+            f"{text}, so a majority is missing. If it is permanently lost, see `folkmoot recover "
+            "--help`"
         )
     if down and view.best["configuration"]["joint"]:
-        return f"{text}: a change of members is under way that needs {down} as well"
+        return f"{text}; a membership change in progress also needs {down}"
     if not down:
-        return f"{text}. If all of them have moved, start each with the new list of --member once"
+        return (
+            f"{text}. If all addresses have changed, start each server once with the new --member "
+            "list"
+        )
     return text
 
 
@@ -381,7 +392,7 @@ def _show(options: Options, view: ClusterView) -> int:
     waiting = view.best["configuration"]["waiting_for"]
     if waiting:
         whom = "; ".join(f"member {node_id}: {why}" for node_id, why in waiting.items())
-        options.notice(f"the cluster has not begun. It waits for {whom}")
+        options.notice(f"the cluster has not formed yet. It is waiting for {whom}")
     options.out.table(_rows(view), COLUMNS)
     if view.leader is None:
         options.notice(_no_leader(view))

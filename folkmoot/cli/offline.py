@@ -54,11 +54,12 @@ class StoppedMember:
         first, last = self.store.compaction.index + 1, self.store.last_index
         if not first <= index <= last:
             raise UsageError(
-                f"entry {index} is not in the log behind the snapshot: {first} to {last} are"
+                f"entry {index} is not in the log after the snapshot, which has entries {first} "
+                f"to {last}"
             )
         cut_before(self.store, index)
         if not self.store.last_index:
-            raise UsageError(f"nothing is left to save: entry {index} is the first of all")
+            raise UsageError(f"nothing is left to save: entry {index} is the first entry")
         first = self.store.last_index + 1
         return f"the log from entry {first} on, {last + 1 - first} entries"
 
@@ -132,7 +133,7 @@ def stopped_member(
     Raises DirectoryLocked where its server runs, UsageError where there is nothing, StorageCorrupt.
     """
     if not (directory / manifest.NAME).is_file():
-        raise UsageError(f"{directory} is no data directory: it has no {manifest.NAME}")
+        raise UsageError(f"{directory} is not a Folkmoot data directory: it has no {manifest.NAME}")
     config = options.load().node
     files = DirectoryFiles(directory, Keyring.load(config.storage.keyring))
     with closing(OverlayFiles(files, scratch)) as overlay:

@@ -131,20 +131,20 @@ def common_options(*, environment: bool) -> list[click.Option]:
             "--url",
             metavar="URL",
             env=URL_VARIABLE,
-            help="The cluster's client addresses.  [FOLKMOOT_URL; else the members in --config; "
-            f"else {DEFAULT_URL}]",
+            help="Cluster URL.  [default: FOLKMOOT_URL, then the members in --config, then "
+            f"{DEFAULT_URL}]",
         ),
         option(
             "--json",
             is_flag=True,
             is_eager=True,  # --version is read when it is met
-            help="Print JSON: one document, or one per line of a stream.",
+            help="Print JSON. Streams print one document per line.",
         ),
         option(
             "--timeout",
             type=SECONDS,
             metavar="SECONDS",
-            help=f"Wait this long for the cluster to answer.  [default {DEFAULT_TIMEOUT_S:g}]",
+            help=f"Maximum time to wait for the cluster.  [default {DEFAULT_TIMEOUT_S:g}]",
         ),
         option(
             "--config",

@@ -43,7 +43,7 @@ def state_as_of(
         until_ms is not None and until_ms < state.journal.unix(state.time)
     ):
         raise UsageError(
-            f"what was before {_when(state)} is known no more: the log was compacted there"
+            f"the state before {_when(state)} is no longer available: the log was compacted"
         )
     with progress(options, "applying the log", member.log_entries, "entries") as bar:
         try:
@@ -57,8 +57,8 @@ def state_as_of(
                 bar.update(batch.first_index - member.store.compaction.index)
         except EntryFault as error:
             raise UsageError(
-                f"{error}: `folkmoot log check` tells why, and --until {error.index - 1} shows "
-                "what was before it"
+                f"{error}: `folkmoot log check` shows the cause, and --until {error.index - 1} "
+                "shows the state before it"
             ) from error
     options.notice(f"as of {_when(state)}")
     return state
@@ -99,12 +99,12 @@ class PastClient(Client):
 
     def issue(self, call: Call[Any]) -> NoReturn:
         """Refuse a command."""
-        raise UsageError(f"{call.target!r}: what was can be read, and not changed or waited for")
+        raise UsageError(f"{call.target!r}: replayed state is read-only and cannot be waited on")
 
     async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
         """Answer what the state knows."""
         if operation != "explain":
-            raise UsageError(f"{operation!r} asks servers, and there are none")
+            raise UsageError(f"{operation!r} requires a running cluster and cannot be replayed")
         (name,) = args
         return self._past.explain(str(name))
 

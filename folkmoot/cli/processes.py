@@ -276,16 +276,18 @@ def local_cluster(
         members = read_layout(directory, nodes, port)
         if members and tls and not (directory / CERTIFICATES).exists():
             raise ConfigError(
-                f"{directory} holds a cluster without certificates: leave out --tls, or name "
-                "another directory"
+                f"{directory} holds a cluster without certificates: omit --tls, or choose another "
+                "directory"
             )
         if members:
             check_ports(
-                members, f"is it up already? end what listens there: {directory} keeps its ports"
+                members,
+                f"the cluster in {directory} keeps its ports and may already be running; stop "
+                "the process that uses this port",
             )
         else:
             members = plan(nodes or 3, 7400 if port is None else port)
-            check_ports(members, "is another cluster up? choose other ports with --port")
+            check_ports(members, "another cluster may be running; choose other ports with --port")
             write_layout(directory, members, tls=tls)
         servers = [LocalServer(member, directory, machines) for member in members]
         cluster = LocalCluster(directory, servers)
@@ -433,7 +435,7 @@ def read_layout(directory: Path, nodes: int | None, port: int | None) -> list[Me
     there = int(members[0].client_address.rpartition(":")[2])
     if nodes not in (None, len(members)) or port not in (None, 0, there):
         raise ConfigError(
-            f"{directory} holds a cluster of {len(members)} nodes at port {there}: "
-            "leave out --nodes and --port, or name another directory"
+            f"{directory} holds a cluster of {len(members)} nodes at port {there}: omit --nodes "
+            "and --port, or choose another directory"
         )
     return members

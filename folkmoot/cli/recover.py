@@ -39,35 +39,35 @@ If a majority of the old members can still be started, do that instead."""
 @click.command(cls=CliCommand)
 @click.argument("directory", type=click.Path(path_type=Path, exists=True, file_okay=False))
 @click.option(
-    "--force-new-cluster", is_flag=True, required=True, help="Say that this is what you want."
+    "--force-new-cluster", is_flag=True, required=True, help="Confirm that you want a new cluster."
 )
 @click.option(
     "--address",
     required=True,
     metavar="HOST:PEERPORT,HOST:CLIENTPORT",
-    help="Where this member is reached from now on.",
+    help="This member's addresses in the new cluster.",
 )
 @click.option(
     "--to",
     type=click.Path(path_type=Path, exists=False),
     metavar="DIR",
-    help="Make the new directory there, instead of in the place of the old one.",
+    help="Write the new data directory here instead of replacing the old one.",
 )
 @click.option(
     "--lost",
     type=Whole(min=1),
     multiple=True,
     metavar="N",
-    help="Member N is lost, and is not asked, whatever is at its address; once for each.",
+    help="Treat member N as lost without contacting it. Repeatable.",
 )
 @click.option(
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
-    help="How far tokens, versions and ids are moved up. Take twice as much where the same "
-    "old cluster was recovered or restored before.  [default 300000000]",
+    help="Amount added to tokens, versions and ids. Double it if the same cluster was recovered "
+    "or restored before.  [default 300000000]",
 )
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
 @machine_option
 @click.pass_obj
 def recover(
@@ -81,17 +81,17 @@ def recover(
     yes: bool,
     machines: tuple[str, ...],
 ) -> int:
-    """Begin a new cluster with what one member has, where the others are lost for good.
+    """Recover from permanent quorum loss by creating a new cluster from one member's data.
 
-    For when no majority is left. Run it while the server is stopped, on the directory whose last
-    entry has the highest term and, where that is equal, the highest index (`folkmoot log inspect`:
-    log_last_term, log_last_index). The old directory is kept beside the new one.
+    Stop the server first. Choose the data directory with the highest log_last_term and, if tied,
+    the highest log_last_index; `folkmoot log inspect` shows both. The old directory is kept next
+    to the new one.
     """
     if not yes:
         options.notice(PRICE)
         if not sys.stdin.isatty():
-            raise click.UsageError("nobody is there to ask: give --yes")
-        click.confirm("Begin a new cluster?", abort=True)
+            raise click.UsageError("cannot prompt for confirmation here: pass --yes")
+        click.confirm("Create a new cluster?", abort=True)
     from folkmoot.cli.offline import keep_owner
     from folkmoot.cli.snapshot_restore import restore
     from folkmoot.cli.snapshot_save import saved_offline
@@ -99,7 +99,9 @@ def recover(
 
     old, kinds = directory.resolve(), [load_machine(one) for one in machines]
     if to is None and old.is_mount():
-        raise click.UsageError(f"{directory} is a mount point: give --to, and a directory below it")
+        raise click.UsageError(
+            f"{directory} is a mount point: pass --to with a directory inside it"
+        )
     made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
     config, before = _new_member(options, old, made, address)
     backup = made.with_name(f"{made.name}.backup.partial")
@@ -132,8 +134,8 @@ def _tell(
         options.notice(f"left out: {left}")
     if held_s:
         options.notice(
-            f"programs that do not reach it hold their locks for up to {held_s:g} s after the "
-            "majority was lost: do not start it before"
+            f"disconnected clients hold their locks for up to {held_s:g} s after the majority was "
+            "lost: wait that long before you start the server"
         )
 
 
@@ -141,7 +143,7 @@ def _move_leftover_aside(options: Options, made: Path, old: Path) -> None:
     """Keep what an earlier try has left: cut short behind the exchange, that is the original."""
     if made.exists():
         aside = made.rename(_free_name(old, "interrupted"))
-        options.notice(f"what an earlier try has left is kept in {aside}")
+        options.notice(f"files from an earlier attempt were moved to {aside}")
 
 
 def _take_its_place(made: Path, old: Path) -> Path:
@@ -199,17 +201,17 @@ def _check_lost(
     others = {i: one for i, one in old.members.items() if i not in (config.node_id, *lost)}
     if not config.tls.directory and any(one.certificate for one in others.values()):
         raise click.UsageError(
-            "the members have certificates, and without one they cannot be asked whether the "
-            "cluster lives: give this server's --config, or FOLKMOOT_TLS_DIRECTORY"
+            "the members use TLS, so a certificate is required to check whether the cluster is "
+            "still running: pass this server's --config, or set FOLKMOOT_TLS_DIRECTORY"
         )
     ids = {one.hex() for one in before}
     signs = {i: anyio.run(_sign_of_life, one.client_address, ids) for i, one in others.items()}
     living = {i: sign for i, sign in signs.items() if sign and i in old.voters}
     if living and 2 * len(old.voters & {config.node_id, *living}) > len(old.voters):
         raise UsageError(
-            "a majority of the old cluster may be left: "
+            "a majority of the old cluster may still be available: "
             + "; ".join(f"member {i}: {sign}" for i, sign in living.items())
-            + ". Have this server start; or name each that is lost all the same by --lost N"
+            + ". Start this server normally, or confirm each lost member with --lost N"
         )
 
 
@@ -233,13 +235,13 @@ async def _sign_of_life(address: str, cluster_ids: set[str]) -> str:
     is_old = status["cluster_id"] in cluster_ids
     if is_old and status["leader"]:
         raise UsageError(
-            f"the cluster lives: {address} answers, and member {status['leader']} leads. "
-            "Have this server start, or replace it (`folkmoot member --help`)"
+            f"the cluster is still running: {address} responds, and member {status['leader']} is "
+            "the leader. Start this server normally, or replace it (`folkmoot member --help`)"
         )
     if not is_old and not cluster_ids.isdisjoint(status.get("succeeds", ())):
         raise UsageError(
-            f"another member was recovered already, and answers at {address}: have this "
-            "server --join that, on an empty directory"
+            f"another member was recovered already, and is running at {address}: start this "
+            "server with --join and an empty directory"
         )
     return f"{address} answers" if is_old else ""
 
@@ -270,13 +272,13 @@ def _free_name(directory: Path, word: str) -> Path:
 
 @click.command(cls=CliCommand)
 @click.argument("node", type=Whole(min=1))
-@click.option("--undo", is_flag=True, help="Let it serve and lead again.")
+@click.option("--undo", is_flag=True, help="Let the member serve clients and lead again.")
 @click.pass_obj
 def drain(options: Options, node: int, undo: bool) -> int:
-    """Have the member NODE serve no clients and not lead, before its machine is taken away.
+    """Move clients and leadership off the member NODE before maintenance.
 
-    Its clients go to the others with their sessions, so no lock is lost. Waits until it is done.
-    It stays so until --undo, or until its server is started again.
+    Waits until its clients have moved to other members. They keep their sessions and locks. The
+    member stays drained until you pass --undo or restart its server.
     """
     from folkmoot.cli import running
 
@@ -298,9 +300,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
     up = [one for one in voters if one.status is not None and one.node_id != node]
     others = [one.node_id for one in up if not one.is_drained]  # those may be stopped, too
     if found.voter and not undo and all(one.is_drained for one in up):
-        raise Unavailable(
-            f"no voter but member {node} is up and takes clients: nobody could lead in its place"
-        )
+        raise Unavailable(f"cannot drain member {node}: no other voter is up and accepting clients")
     said = ""
     while True:
         left = await ask_member(found, "drain", not undo, timeout_s=options.timeout)
@@ -319,7 +319,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
     else:
         text = (
             f"member {node} is drained. DO NOT stop it: of {len(voters)} voters only {others} "
-            "would be left, no majority"
+            "would be left, which is not a majority"
         )
     options.applied = "yes"
     options.out.show({"node_id": node, "drained": not undo}, text)

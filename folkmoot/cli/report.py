@@ -99,7 +99,7 @@ def _misuse(error: BaseException) -> Failure | None:
     hint = ""
     if isinstance(error, click.UsageError) and error.ctx is not None:
         usage = " ".join(error.ctx.get_usage().split())
-        hint = f"{usage}   (`{error.ctx.command_path} --help` explains it)"
+        hint = f"{usage}   (see `{error.ctx.command_path} --help`)"
     message = error.format_message()
     if isinstance(error, click.MissingParameter):
         message = " ".join(message.split())  # click has a line for each choice

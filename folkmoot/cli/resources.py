@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 @click.argument("prefix", default="", type=NAME)
 @click.pass_obj
 def ls(options: Options, prefix: str) -> int:
-    """List the resources whose names begin with PREFIX: name, type, id, sessions, why it is broken.
+    """List resources whose names start with PREFIX.
 
-    A resource is broken where its machine has failed: `folkmoot resource delete NAME` frees the
-    name.
+    Columns: name, type, id, sessions, and the error if the resource is broken. A resource is
+    broken if its state machine failed. `folkmoot resource delete NAME` frees the name.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -53,11 +53,11 @@ def ls(options: Options, prefix: str) -> int:
 @click.argument("name", type=NAME)
 @click.pass_obj
 def unlock(options: Options, name: str) -> int:
-    """Take the lock NAME from its holder, or holders, and print the tokens that have ended. Of an
-    election, depose the leader.
+    """Force the release of the lock NAME, or remove the leader of the election NAME.
 
-    The next in the queue has it at once, and the holder is told. Until it has heard so, both may be
-    at work: only the token tells them apart. Exits with 1 where the lock is free.
+    Prints the revoked fencing tokens. The next waiter gets the lock immediately. The old holder
+    may keep running until it is notified, so only fencing protects shared data. Exits with 1 if
+    the lock is free.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -92,9 +92,9 @@ def unlock(options: Options, name: str) -> int:
 @click.argument("name", type=NAME)
 @click.pass_obj
 def inspect(options: Options, name: str) -> int:
-    """Show all about the resource NAME: holder or value, who waits, who watches.
+    """Show the state of the resource NAME: its holder or value, waiters and watchers.
 
-    Exits with 1 when there is none. In a pipe: one line for each field, its name and its value.
+    Piped output has one name and value per line. Exits with 1 if the resource does not exist.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -123,13 +123,14 @@ def inspect(options: Options, name: str) -> int:
 
 @click.command(cls=DataCommand)
 @click.argument("name", type=NAME)
-@click.option("--token", type=int, help="Say only how the grant with this fencing token ended.")
+@click.option("--token", type=int, help="Show only how the grant with this fencing token ended.")
 @click.pass_obj
 def explain(options: Options, name: str, token: int | None) -> int:
-    """Tell what has happened lately to the resource NAME: who got a lock, and why he lost it.
+    """Show the recent history of the resource NAME, such as why a holder lost a lock.
 
-    In a pipe: time, what, client, token, sentence. Exits with 1 when nothing is known of NAME, or
-    of an end of the grant with that TOKEN. Of a queue it knows only the items of lost workers.
+    For a queue, only items of lost workers are recorded. Piped columns: time, event, client,
+    token, description. Exits with 1 if there is no record of NAME, or of the end of the grant
+    with TOKEN.
     """
     import attrs
 
@@ -139,11 +140,13 @@ def explain(options: Options, name: str, token: int | None) -> int:
     async def use(cluster: Cluster) -> int:
         found = await cluster.explain(name, timeout=options.timeout)
         if found.type is None and not found.happenings:
-            raise Absent(f"there is no resource {name!r}, and none is remembered")
+            raise Absent(f"there is no resource {name!r}, and no history for that name")
         if token is not None:
             why = found.why(token)
             if why is None:
-                raise Absent(f"no end is known of a grant of {name!r} with token {token}")
+                raise Absent(
+                    f"there is no record that a grant of {name!r} with token {token} ended"
+                )
             options.out.show({"name": name, "token": token, "why": why}, why)
         elif options.json:
             options.out.show(attrs.asdict(found))
@@ -162,7 +165,7 @@ def explain(options: Options, name: str, token: int | None) -> int:
 
 @click.group(cls=CliGroup)
 def resource() -> None:
-    """List resources, or delete one with all that is in it."""
+    """List or delete resources."""
 
 
 resource.add_command(ls, "list")
@@ -172,12 +175,13 @@ resource.add_command(ls, "list")
 @click.argument("name", type=NAME)
 @click.pass_obj
 def delete(options: Options, name: str) -> int:
-    """Delete the resource NAME and all that is in it, for all clients; the name is free again.
+    """Delete the resource NAME and its contents.
 
-    Its clients are told: its locks are lost, its watches end. Exits with 1 when there is none.
+    Its clients are notified: holders lose their locks, and watches end. Exits with 1 if the
+    resource does not exist.
 
-    A lock that is held protects nothing from then on: under its name the next one gets it at once,
-    and the old holder may run on until it hears of that. Only fencing tokens tell the two apart.
+    After you delete a held lock, another client can acquire the same name immediately. The old
+    holder may keep running until it is notified, so only fencing protects shared data.
     """
     from folkmoot.cli.connect import with_cluster
 

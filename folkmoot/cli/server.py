@@ -45,27 +45,28 @@ DRAW_INTERVAL_S = 0.1
 """How often a bar on a terminal is brought up to date."""
 
 _MEMBER_OPTIONS = (
-    click.option("--node-id", type=int, metavar="N", help="Which of the members this server is."),
-    click.option("--cluster", metavar="NAME", help="The cluster's name, equal on all members."),
-    click.option("--data-dir", metavar="DIR", help="Where the log is kept."),
+    click.option("--node-id", type=int, metavar="N", help="This server's member id."),
+    click.option("--cluster", metavar="NAME", help="Cluster name; the same on all members."),
+    click.option("--data-dir", metavar="DIR", help="Directory for the log and snapshots."),
     click.option(
         "--member",
         "members",
         multiple=True,
         metavar="N=HOST:PEERPORT,HOST:CLIENTPORT",
-        help="A first member, itself included; once for each, the same list on all.",
+        help="An initial member. Repeat for each one, including this server. Use the same list on "
+        "all.",
     ),
     click.option(
         "--set",
         "assignments",
         multiple=True,
         metavar="NAME=VALUE",
-        help="Any setting, as in a file.",
+        help="Override any setting. Repeatable.",
     ),
     click.option(
         "--address",
         metavar="HOST:PEERPORT,HOST:CLIENTPORT",
-        help="Where this server is reached, if it is in no list of first members.",
+        help="This server's peer and client addresses, if --member is not used.",
     ),
     machine_option,
 )
@@ -82,14 +83,12 @@ _SERVER_OPTIONS = (
     click.option(
         "--join",
         metavar="HOST:PORT,...",
-        help="A cluster that takes this server in, if it has no data yet.",
+        help="Client addresses of a cluster to join if this server has no data yet.",
     ),
-    click.option(
-        "--replaces", type=int, metavar="N", help="With --join: take the place of member N."
-    ),
-    click.option("--reader", is_flag=True, help="With --join: serve reads only, and have no vote."),
-    click.option("--tls", metavar="DIR", help="The folder with this server's certificate."),
-    click.option("--insecure", is_flag=True, help="Allow plain text beyond this machine."),
+    click.option("--replaces", type=int, metavar="N", help="With --join: replace member N."),
+    click.option("--reader", is_flag=True, help="With --join: serve reads as a non-voting member."),
+    click.option("--tls", metavar="DIR", help="Directory with this server's certificate."),
+    click.option("--insecure", is_flag=True, help="Allow plaintext on non-loopback addresses."),
 )
 
 
@@ -106,7 +105,7 @@ def server_options(command: Callable[..., object]) -> Callable[..., object]:
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
-    help="How much is logged.  [default info]",
+    help="Minimum level to log.  [default info]",
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_obj
@@ -118,7 +117,7 @@ def server(
     stop_with_stdin: bool,
     **given: Any,
 ) -> int:
-    """Run one server, from the file of --config, the environment and flags.
+    """Run one server, configured by --config, environment variables and flags.
 
     \b
     folkmoot server --config node-1.toml
@@ -129,10 +128,12 @@ def server(
     folkmoot server --data-dir data --address 10.0.0.4:7410,10.0.0.4:7400 \\
         --join 10.0.0.1:7400 --tls certs/node-4
 
-    The first members begin a cluster together, once all of them are up. A server with --address
-    alone begins one by itself. Any other joins: it gets the data, and then a vote.
+    With --member, the cluster forms once all initial members are running. With --address alone,
+    the server creates a single-member cluster. With --join, it copies the data of an existing
+    cluster and then becomes a voter.
 
-    SIGTERM and Ctrl-C stop it gracefully: it hands leadership over, finishes and flushes.
+    On SIGTERM or Ctrl-C, the server transfers leadership, finishes requests in flight, flushes
+    and exits.
     """
     import anyio
 
@@ -174,7 +175,7 @@ def server_config(
     more |= {"tls.directory": tls, "tls.insecure": insecure or None}
     config = member_config(options, more=more, **member)
     if join and join.startswith(SECURE_SCHEME) and not config.tls.directory:
-        raise click.UsageError(f"--join {join} needs this server's certificate: give --tls DIR")
+        raise click.UsageError(f"--join {join} needs this server's certificate: pass --tls DIR")
     return config
 
 
@@ -210,7 +211,9 @@ def member_config(
         storage = attrs.evolve(config.storage, memory_reserve_bytes=_memory_reserve())
         config = attrs.evolve(config, storage=storage)
     if embedded and config.members:
-        raise ConfigError("--embedded is for the one node of folkmoot.open(DIR): name no members")
+        raise ConfigError(
+            "--embedded restores a directory for folkmoot.open(DIR) and cannot be used with members"
+        )
     if embedded:
         config = attrs.evolve(config, members=(config.member(),))
     check(config)
@@ -238,13 +241,14 @@ def check(config: NodeConfig) -> None:
 
     if config.is_embedded:
         raise ConfigError(
-            "no members: give --config FILE, or --member for each server, this one included; or "
-            "--address, to begin a cluster of one, or to --join another"
+            "no members are configured. For a single server, pass --address "
+            "127.0.0.1:7410,127.0.0.1:7400. For a cluster, pass --config FILE, or --member for "
+            "each server, or --address with --join"
         )
     if config.data_dir is None:
         raise ConfigError(
-            "no data_dir: give --data-dir DIR; a server that forgets its votes and its log "
-            "when it restarts could lose what the cluster has acknowledged"
+            "no data_dir is configured: pass --data-dir DIR. A server must keep its log and votes "
+            "across restarts"
         )
 
 
@@ -333,8 +337,7 @@ def _tell_way_out(
         if config_file is not None:
             given.insert(0, f"--config {config_file}")
         log.error(
-            "if this server stops like this at each start, an entry of its log is the cause; this "
-            "finds it, and says what to do: %s",
+            "if this happens on every start, a log entry is the cause; to find it, run: %s",
             typed(" ".join(["folkmoot log check", str(config.data_dir), *given])),
         )
 

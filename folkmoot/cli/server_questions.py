@@ -91,8 +91,8 @@ class Conversation:
             _, _, node_id, *_ = await self._next(FrameType.WELCOME, self._timeout_s)
             if node_id != who.node_id:
                 raise ConnectionLost(
-                    f"{self.address} has led to member {node_id}, not {who.node_id}: name that "
-                    "member's own address in --url"
+                    f"{self.address} reached member {node_id}, not {who.node_id}: put that "
+                    "member's direct address in --url"
                 )
 
     async def _send(self, data: bytes) -> None:

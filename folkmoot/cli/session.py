@@ -20,7 +20,7 @@ _session_id = click.argument("session_id", metavar="ID", type=Whole(1, 2**63 - 1
 
 @click.group(cls=CliGroup)
 def session() -> None:
-    """Show what a session owns, or end it. Both need the right `admin` on `*`.
+    """Inspect or end a client session. Requires the `admin` permission on `*`.
 
     \b
     folkmoot status --sessions      lists their ids
@@ -33,10 +33,10 @@ def session() -> None:
 @_session_id
 @click.pass_obj
 def show(options: Options, session_id: int) -> int:
-    """Show whose the session ID is, and what it holds, waits for and watches.
+    """Show a session's client, grants, waits and watches.
 
-    In a pipe: a line for each field, its name and its value; then a line for each thing: "owns",
-    name, type, what, how many. Exits with 1 when there is no such session.
+    Piped output has one name and value per line, then a line for each thing the session owns:
+    "owns", name, type, kind, count. Exits with 1 if the session does not exist.
     """
     from folkmoot.cli import running
     from folkmoot.cli.members import ask_member, look
@@ -47,7 +47,9 @@ def show(options: Options, session_id: int) -> int:
         view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
         member = view.leader or next((one for one in view.members if one.status), view.members[0])
         if view.leader is None:
-            options.notice(f"no leader answers: this is what member {member.node_id} last knew")
+            options.notice(
+                f"the leader is unavailable: showing what member {member.node_id} last knew"
+            )
         rows = await ask_member(
             member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
         )
@@ -65,10 +67,11 @@ def show(options: Options, session_id: int) -> int:
 @_session_id
 @click.pass_obj
 def end(options: Options, session_id: int) -> int:
-    """End the session ID. A client that still lives is told, and opens a new one.
+    """End the session ID.
 
-    Its locks pass on when its timeout is over, so never to two at a time. Exits with 1 when there
-    is no such session.
+    If its client is still running, it is notified and opens a new session. Locks are released
+    only after the session timeout, so holders never overlap. Exits with 1 if the session does
+    not exist.
     """
     from folkmoot.cli.connect import with_cluster
     from folkmoot.core.state.resource_directory import Directory
@@ -82,7 +85,7 @@ def end(options: Options, session_id: int) -> int:
         if not has_ended:
             raise _absent(session_id)
         options.applied = "yes"
-        text = f"ended session {session_id}: its locks pass on when its timeout is over"
+        text = f"ended session {session_id}: its locks will be released after its timeout"
         options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
         return ExitCode.OK
 

@@ -36,44 +36,45 @@ _decrypt_with = click.option(
 
 @click.group(cls=CliGroup)
 def snapshot() -> None:
-    """Save, look at or restore a backup: all of a cluster's state in one file."""
+    """Save, inspect or restore a backup: the whole cluster state in one file."""
 
 
 @snapshot.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@click.option("--force", is_flag=True, help="Replace FILE if it is there.")
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
 @click.option(
     "--data",
     "directory",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Save from the data directory of a member that is stopped, not from the cluster.",
+    help="Read a stopped member's data directory instead of the cluster.",
 )
 @machine_option
 @click.option(
     "--before",
     type=Whole(min=1),
     metavar="INDEX",
-    help="With --data: leave out the entry INDEX of the log, and all behind it.",
+    help="With --data: omit log entry INDEX and all later entries.",
 )
 @click.option(
     "--without-type",
     "lost",
     multiple=True,
     metavar="TYPE",
-    help="With --data: leave out the resources of a type whose machine is lost.",
+    help="With --data: omit resources of this type, if its state machine is unavailable.",
 )
 @click.option(
     "--encrypt-for",
     metavar="PUBLIC_KEY",
-    help="Encrypt it for a key of `folkmoot keyring show`.  [default: the server's, if it has one]",
+    help="Encrypt for a public key from `folkmoot keyring show`.  [default: the server's key, if "
+    "any]",
 )
 @click.option(
     "--work-in",
     type=click.Path(path_type=Path, exists=True, file_okay=False),
     metavar="DIR",
-    help="With --data: where the working copy is made, which may be plain.  [default: beside FILE; "
-    "with --encrypt-for, on the disk of the data]",
+    help="With --data: directory for the working copy, which may be unencrypted.  [default: next "
+    "to FILE; with --encrypt-for, on the data disk]",
 )
 @click.pass_obj
 def save(
@@ -87,14 +88,14 @@ def save(
     encrypt_for: str | None,
     work_in: Path | None,
 ) -> int:
-    """Save a backup to FILE, while the cluster serves.
+    """Save a backup of a running cluster to FILE.
 
-    Everything that was acknowledged before the command began is in it. FILE is complete, verified
-    and durable, or not there, and only its owner can read it.
+    The backup contains every write acknowledged before the command started. FILE is verified,
+    synced and created atomically. Only its owner can read it.
 
-    With --data it is all that this one member has, and nothing in DIR changes. That is for when no
-    majority can be started any more. Its log is applied as the server would, so give the server's
-    own --config and --machine, too. What cannot be applied is left out, and told.
+    After quorum loss, use --data to save the state of one stopped member. This replays its log
+    without modifying DIR, so pass the server's --config and --machine options. Anything that
+    cannot be applied is omitted and reported.
     """
     import anyio
 
@@ -116,7 +117,7 @@ def save(
             pass
     elif before is not None or lost or work_in:
         name = "--without-type" if lost else "--work-in" if work_in else "--before"
-        raise click.UsageError(f"{name} goes with --data: a cluster that serves is saved whole")
+        raise click.UsageError(f"{name} requires --data: a running cluster is always saved in full")
     else:
         saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
     _show_saved(options, file, saved)
@@ -140,8 +141,8 @@ def _show_saved(options: Options, file: Path, saved: Saved) -> None:
         options.notice(f"left out: {left}")
     if saved.log_entries:
         options.notice(
-            f"the last {saved.log_entries} entries are from this member's log; "
-            "it cannot tell which of them a majority had"
+            f"the last {saved.log_entries} entries are from this member's log and may not have "
+            "been committed"
         )
 
 
@@ -150,11 +151,11 @@ def _show_saved(options: Options, file: Path, saved: Saved) -> None:
 @_decrypt_with
 @click.pass_obj
 def inspect(options: Options, file: Path, decrypt_with: str) -> int:
-    """Verify all of the backup FILE, and show what is in it.
+    """Verify the backup FILE and show its contents.
 
-    Each hash and each record is checked; damage is told with its offset, and exits with 74. In a
-    pipe: one line for each field, then one for each resource ("resource", name, type, id, entries,
-    bytes).
+    Checks every hash and record. If the file is corrupt, prints the offset and exits with 74.
+    Piped output has one line per field, then one per resource ("resource", name, type, id,
+    entries, bytes).
     """
     from folkmoot.cli.progress_bar import progress
     from folkmoot.cli.snapshot_restore import open_backup
@@ -216,13 +217,13 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
 @click.option(
     "--embedded",
     is_flag=True,
-    help="For folkmoot.open(DIR), which needs no servers.",
+    help="Restore for folkmoot.open(DIR) instead of a server.",
 )
 @click.option(
     "--bump",
     type=Whole(min=1, max=1 << 48),
     metavar="N",
-    help="How far indexes, so tokens, versions and ids, are moved up.  [default 1000000000]",
+    help="Amount added to indexes, tokens, versions and ids.  [default 1000000000]",
 )
 @_decrypt_with
 @click.pass_obj
@@ -240,20 +241,21 @@ def restore(
     bump: int | None,
     decrypt_with: str,
 ) -> int:
-    """Make the data directory of one member of a NEW cluster from the backup FILE.
+    """Restore the backup FILE for one member of a NEW cluster.
 
     \b
     folkmoot snapshot restore FILE --config node-1.toml
     folkmoot snapshot restore FILE --embedded --data-dir data
 
-    Run it once for each member, everywhere with the same FILE, the same members and the same
-    --bump, and then start the servers. It takes a member's options as `folkmoot server` does.
+    Takes the same member options as `folkmoot server`. Run it for each member with the same
+    FILE, member list and --bump, then start the servers.
 
-    The new cluster gets an id of its own when all members have started, so members of the old one
-    are refused. All sessions have ended,
-    so locks are free. Tokens and versions are above all that the old cluster has handed out, as
-    long as it took fewer than --bump entries after the backup was made. To restore the same backup
-    again, when a cluster restored from it has served already, take twice the bump.
+    The cluster gets a new id once all members have started, and rejects members of the old
+    cluster. All sessions are ended, so all locks are free.
+
+    New tokens and versions exceed all old ones, provided that the old cluster wrote fewer than
+    --bump entries after the backup. If a cluster restored from this backup has already served
+    clients, double --bump when you restore it again.
     """
     from folkmoot.cli.snapshot_restore import restore as restore_member
     from folkmoot.core.snapshot.new_cluster import BUMP
@@ -263,9 +265,9 @@ def restore(
     )
     if config.join.addresses and not config.members:
         raise click.UsageError(
-            "join.addresses is set and no members are listed, so each server would begin a cluster "
-            "of its own. Give all of them the same --member options; or restore only one, without "
-            "join.addresses, and let the others join it on empty directories"
+            "join.addresses is set and no members are listed, so each server would create a "
+            "separate cluster. Pass the same --member options to all of them, or restore one "
+            "without join.addresses and let the others join with empty directories"
         )
     kinds = [load_machine(text) for text in machines]
     made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)

@@ -41,7 +41,7 @@ _OURS = frozenset({"LOCK", "MANIFEST", "MANIFEST.new", "hard_state", "log", "pre
 class NoRoomToRestore(StorageFull):
     """The disk that the directory is to be on has no room for it."""
 
-    hint = "free some space there, or name another directory"
+    hint = "free some space there, or choose another directory"
 
 
 @attrs.frozen
@@ -90,19 +90,23 @@ def restore(
         _check_room(directory, backup)
         _build(options, directory, backup, content, keyring)
     except StorageFull as error:
-        raise NoRoomToRestore(f"{directory} cannot be made: {Exception.__str__(error)}") from error
+        raise NoRoomToRestore(
+            f"{directory} cannot be created: {Exception.__str__(error)}"
+        ) from error
     return Restored(directory, content, state)
 
 
 def open_backup(path: Path, keyring: str) -> Backup:
     """Open a backup. Raises UsageError where there is no file, StorageCorrupt where it is none."""
     if not path.is_file():
-        raise UsageError(f"{path} is no file")
+        raise UsageError(f"{path} does not exist or is not a file")
     files = DirectoryFiles(path.absolute().parent, Keyring.load(keyring))
     try:
         return Backup.open(decrypting(files, path.name), path.name)
     except KeyMissing as error:
-        raise KeyMissing(f"{Exception.__str__(error)}, or name one with --decrypt-with") from None
+        raise KeyMissing(
+            f"{Exception.__str__(error)}, or pass a keyring with --decrypt-with"
+        ) from None
 
 
 def verified(
@@ -136,12 +140,14 @@ def _refuse_existing(directory: Path) -> None:
     """Refuse a place where something is already."""
     if (directory / "MANIFEST").exists():
         raise UsageError(
-            f"{directory} holds a member's data already; name another directory, or move that away"
+            f"{directory} holds a member's data already; move it or choose another directory"
         )
     if directory.exists() and not directory.is_dir():
-        raise UsageError(f"{directory} is no directory")
+        raise UsageError(f"{directory} is not a directory")
     if directory.is_dir() and (names := sorted(os.listdir(directory))):
-        raise UsageError(f"{directory} is not empty, it has {names[0]}; name another directory")
+        raise UsageError(
+            f"{directory} is not empty (it contains {names[0]}); choose another directory"
+        )
 
 
 def _check_room(directory: Path, backup: Backup) -> None:
@@ -151,7 +157,7 @@ def _check_room(directory: Path, backup: Backup) -> None:
     free = found.f_bavail * found.f_frsize
     if backup.size_bytes > free:
         raise NoRoomToRestore(
-            f"{directory} will take {backup.size_bytes} bytes, and {free} are free there"
+            f"{directory} needs {backup.size_bytes} bytes, but only {free} are free"
         )
 
 
@@ -167,8 +173,8 @@ def _build(
             beside.rename(directory.absolute())
         except OSError as error:
             raise UsageError(
-                f"{beside} cannot be renamed to {directory}: {error.strerror}; "
-                "where that is a mount point, name a directory below it"
+                f"{beside} cannot be renamed to {directory}: {error.strerror}; if that is a mount "
+                "point, use a directory inside it"
             ) from error
         DirectoryFiles(directory.absolute().parent).sync_dir()
 

@@ -60,7 +60,7 @@ _COPY_BYTES = 1 << 20
 class NoRoomToSave(StorageFull):
     """The disk that a file is to be written to has no room for it."""
 
-    hint = "free some space there, or name another place"
+    hint = "free some space there, or choose another location"
 
 
 @attrs.frozen
@@ -105,16 +105,16 @@ class SaveTarget:
         self.public = PublicKey.parse(encrypt_for) if encrypt_for is not None else None
         self._force = force
         if not path.parent.is_dir():
-            raise UsageError(f"{path.parent} is no directory")
+            raise UsageError(f"{path.parent} is not a directory")
         if path.is_dir():
-            raise UsageError(f"{path} is a directory; name a file")
+            raise UsageError(f"{path} is a directory; specify a file")
         self._refuse_existing()
         self.files = DirectoryFiles(path.parent)
         self.partial = f"{path.name}.{secrets.token_hex(4)}.partial"
 
     def _refuse_existing(self) -> None:
         if self.path.exists() and not self._force:
-            raise UsageError(f"{self.path} is there already; --force replaces it")
+            raise UsageError(f"{self.path} already exists; pass --force to overwrite it")
 
     def begin(self, table: bytes, public_key: str, file_keys: list[list[bytes]]) -> BackupWriter:
         """Begin to write an archive. Raises NoRoom at once where it will not fit."""
@@ -127,7 +127,7 @@ class SaveTarget:
             writer = BackupWriter(files, self.partial, table)
         needed, free = writer.table.size_bytes, self.files.free_bytes()
         if needed > free:
-            raise NoRoomToSave(f"{self.path} will take {needed} bytes, and {free} are free there")
+            raise NoRoomToSave(f"{self.path} needs {needed} bytes, but only {free} are free")
         return writer
 
     def append(self, writer: BackupWriter, file_number: int, data: bytes) -> None:
@@ -219,7 +219,7 @@ async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
             view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
             if view.leader is not None:
                 return view, view.leader
-            raise NoLeader(f"{view.up} of {len(view.members)} members answer, and none leads")
+            raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
         except (ConnectionLost, NoLeader) as error:
             if anyio.current_time() >= ends_at:
                 raise
@@ -271,7 +271,9 @@ def _places(writer: BackupWriter) -> Iterator[tuple[int, int, int]]:
 async def _chunk(talk: Conversation, number: int, size_bytes: int) -> tuple[int, bytes]:
     data = await talk.answer(timeout_s=SILENCE_S)  # the server may be slow on purpose
     if type(data) is not bytes or len(data) != size_bytes:
-        raise RemoteProtocolError(f"{talk.address} sent no {size_bytes} bytes of file {number}")
+        raise RemoteProtocolError(
+            f"{talk.address} did not send the expected {size_bytes} bytes of file {number}"
+        )
     return number, data
 
 

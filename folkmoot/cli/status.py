@@ -59,34 +59,33 @@ SESSIONS_SHOWN = 1000
 
 
 @click.command(cls=CliCommand)
-@click.option("--watch", is_flag=True, help="Show it again and again, until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Refresh until Ctrl-C.")
 @click.option(
     "--interval",
     type=Number(min=0.1),
     default=1.0,
     metavar="SECONDS",
-    help="How often, with --watch.  [default 1]",
+    help="Refresh interval for --watch.  [default 1]",
 )
 @click.option("--sessions", is_flag=True, help="List the open sessions instead.")
 @click.pass_obj
 def status(options: Options, watch: bool, interval: float, sessions: bool) -> int:
-    """Show the members: role, term, commit, lag and load.
+    """Show each member's role, term, commit index, lag and load.
 
-    Each member is asked for itself, so this works without a leader too. The exit status is 0 while
-    the cluster serves (even with a member down), 69 when it has no leader or no server answers.
+    Queries each member directly, so it also works without a leader. A member that is receiving a
+    snapshot has a progress bar. Exits with 0 if the cluster is available, even with a member
+    down, and with 69 if there is no leader or no server responds.
 
-    A member that was away for so long that it needs the state first is shown with a bar.
+    Piped columns: node, role, address, term, commit index, applied index, lag, clients, uptime,
+    free disk space, problems, catch-up progress.
 
-    In a pipe: node, role, address, term, commit index, applied index, lag, clients, uptime, free
-    disk space, trouble, what it is catching up with.
-
-    With --sessions, in a pipe: session, what the client calls itself, where it is from, timeout and
-    silence in ms, events waiting, resources open, and the identity that it has proved under TLS.
+    Piped columns with --sessions: session, client name, origin, timeout (ms), idle time (ms),
+    pending events, open resources, TLS identity.
     """
     from folkmoot.cli import running
 
     if sessions and watch:
-        raise click.UsageError("--watch is for the members: leave it out with --sessions")
+        raise click.UsageError("--watch cannot be used with --sessions")
 
     async def show(signals: running.Signals) -> int:
         if sessions:
@@ -157,7 +156,7 @@ async def show_sessions(options: Options) -> int:
     numbers = set(columns) - {"identity", "name", "origin"}
     options.out.table(found, columns, right=numbers, empty="No session is open.")
     if member.status and member.status["sessions"] > len(found) == SESSIONS_SHOWN:
-        options.notice(f"these are {len(found)} of {member.status['sessions']} sessions")
+        options.notice(f"showing {len(found)} of {member.status['sessions']} sessions")
     return ExitCode.OK
 
 

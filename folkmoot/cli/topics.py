@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 
 @click.command(cls=DataCommand)
 @type_option
-@click.option("--raw", is_flag=True, help="The bytes as they are, unchanged.")
+@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
 @click.argument("topic", type=NAME)
 @click.argument("message")
 @click.pass_obj
 def pub(options: Options, type_: Type | None, raw: bool, topic: str, message: str) -> int:
-    """Publish MESSAGE ("-": what comes in on standard input). Prints the revision.
+    """Publish MESSAGE and print the revision. A MESSAGE of "-" reads standard input.
 
-    It is published as the newest message there was: a number after a number, an object, typed as
-    JSON, after an object, and text as the first one. --type says otherwise.
+    MESSAGE gets the type of the topic's latest message, or is a string if there is none. Write
+    objects as JSON. Use --type to choose another type.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -71,20 +71,21 @@ async def _values_of(topic: Topic[bytes], options: Options) -> TypedValues:
 
 
 @click.command(cls=DataCommand)
-@click.option("--raw", is_flag=True, help="The bytes as they are, unchanged.")
+@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
 @click.option(
     "--since",
     type=Whole(min=0),
     metavar="REVISION",
-    help="Begin behind this revision, as far as the topic keeps it; 0: with the first kept.",
+    help="Replay retained messages after this revision; 0 replays all of them.",
 )
-@click.option("--count", type=Whole(min=1), metavar="N", help="End after so many.")
+@click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many messages.")
 @click.argument("topic", type=NAME)
 @click.pass_obj
 def sub(options: Options, raw: bool, since: int | None, count: int | None, topic: str) -> int:
-    """Follow the messages of a topic until Ctrl-C, each exactly once and in order.
+    """Print a topic's messages until Ctrl-C, in order and exactly once.
 
-    In a pipe: revision, message. Where the topic no longer keeps what was missed: revision, resync.
+    Piped columns: revision, message. If missed messages are no longer retained: revision,
+    "resync".
     """
     from folkmoot.cli.connect import with_cluster
 

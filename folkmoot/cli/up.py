@@ -40,23 +40,23 @@ WATCH_INTERVAL_S = 0.3
 
 
 @click.command(cls=CliCommand)
-@click.option("--nodes", type=Whole(1, 9), metavar="N", help="How many.  [default 3]")
+@click.option("--nodes", type=Whole(1, 9), metavar="N", help="Number of servers.  [default 3]")
 @click.option(
     "--port",
     type=Whole(0, 65_000),
     metavar="PORT",
-    help="The first node's port for clients; 0: any free ones.  [default 7400]",
+    help="Client port of the first server; 0 picks free ports.  [default 7400]",
 )
 @click.option(
     "--data",
     type=click.Path(file_okay=False),
     metavar="DIR",
-    help="Keep the data here, and go on with what is there.  [default: a temporary directory]",
+    help="Keep the cluster in this directory across restarts.  [default: a temporary directory]",
 )
 @machine_option
-@click.option("--add", is_flag=True, help="One more server, for the cluster that is up (--url).")
-@click.option("--tls", is_flag=True, help="Encrypted, with certificates for all.")
-@click.option("--verbose", is_flag=True, help="Show all that the servers log.")
+@click.option("--add", is_flag=True, help="Add a server to the running cluster at --url.")
+@click.option("--tls", is_flag=True, help="Enable TLS and create the certificates.")
+@click.option("--verbose", is_flag=True, help="Show the full server logs.")
 @click.pass_obj
 def up(
     options: Options,
@@ -68,12 +68,15 @@ def up(
     tls: bool,
     verbose: bool,
 ) -> int:
-    """Run a development cluster on this machine until Ctrl-C.
+    """Run a local development cluster until Ctrl-C.
 
-    Each node is a real server process. Kill one (`kill -9 PID`) and see what happens; its
-    configuration file starts it again. With --data the cluster can be stopped and taken up again.
+    Each node is a separate server process. To test failover, kill one (`kill -9 PID`) and
+    restart it from its configuration file.
 
-    With --add, in another terminal, one more server joins the cluster, and leaves it at Ctrl-C.
+    Without --data, every start creates a new, empty cluster, and running applications must be
+    restarted. With --data, the cluster keeps its data and applications reconnect.
+
+    Run with --add in another terminal to add a server, which leaves the cluster on Ctrl-C.
     """
     from folkmoot.cli import running
     from folkmoot.cli.processes import local_cluster
@@ -82,7 +85,10 @@ def up(
         load_machine(machine)  # what is wrong with it is told here, not by each server
     if add:
         if nodes or port or data or tls:
-            raise click.UsageError("--add takes any free ports, and a temporary directory")
+            raise click.UsageError(
+                "--add always uses free ports and a temporary directory: omit the options that "
+                "set them"
+            )
         code = running.run(lambda signals: add_server(options, machines), is_stream=True)
         return ExitCode.OK if code > 128 else code
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
@@ -92,7 +98,7 @@ def up(
     if code > 128:  # stopped by a signal, which is how this command is meant to end
         return ExitCode.OK
     if data is None:
-        options.notice("their data and settings were temporary, and are removed: --data keeps them")
+        options.notice("their temporary data and settings were removed; --data keeps them")
     return code
 
 
@@ -131,7 +137,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
 
         try:
             node_id = await joined(options, server.member.peer_address, check_running)
-            options.out.line(f"node {node_id} at {address} is a member; Ctrl-C has it leave")
+            options.out.line(f"node {node_id} at {address} is a member; press Ctrl-C to remove it")
             while server.running:  # noqa: ASYNC110 - a process, which tells nobody
                 await anyio.sleep(WATCH_INTERVAL_S)
             options.out.line(server.last_words())
@@ -143,8 +149,9 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
             finally:
                 if not has_left and (server.config_path.parent / "data" / "MANIFEST").exists():
                     options.notice(
-                        "it could not leave, and the cluster may need its vote: start it again by "
-                        f"`folkmoot server --config {server.config_path}{named}`, then remove it"
+                        "the server could not leave, and the cluster may need its vote: restart "
+                        f"it with `folkmoot server --config {server.config_path}{named}`, then "
+                        "remove it"
                     )
     return ExitCode.UNAVAILABLE
 
@@ -199,12 +206,12 @@ class Teller:
         here = "" if typed(TRY[0]) == TRY[0] else " in this directory"
         lines += [
             "",
-            f"In another terminal{here}, say where the cluster is:",
+            f"In another terminal{here}, set the cluster URL:",
             "",
             *(f"  {_bold(one, self.out.use_colour)}" for one in exports),
             "",
         ]
-        lines += ["Programs find it by that too: folkmoot.open(). Then try:", ""]
+        lines += ["folkmoot.open() reads the same variable. Then try:", ""]
         lines += [f"  {typed(command)}" for command in TRY]
         if count > 2 and leading is not None:
             lines += [f"  kill -9 {leading.pid}   # the leader; another takes over"]

@@ -28,7 +28,7 @@ SAMPLES = 8
 """So many values are looked at."""
 JSON_DEPTH_MAX = 100
 """Python reads deeper JSON than it can walk through to show it."""
-_TOO_DEEP = f"the value nests too deep: JSON may have {JSON_DEPTH_MAX} levels here"
+_TOO_DEEP = f"the value is nested too deeply: the limit for JSON is {JSON_DEPTH_MAX} levels"
 
 
 @attrs.frozen
@@ -89,7 +89,8 @@ class TypedValues:
         value = data if self.codec == "bytes" else _DECODERS[self.codec](data)
         if value is _NONE:
             raise ValueError(
-                f"it is no {self.codec}, or nests too deep: say with --codec how it is written"
+                f"it is not valid {self.codec} or is nested too deeply: specify its encoding with "
+                "--codec"
             )
         return value
 
@@ -130,7 +131,7 @@ class TypedValues:
         is_alike = likely in map(_reads_like, texts)
         if (is_alike and likely != "true or false") or (self.replaced and not is_alike):
             return ""
-        return f"stored as a text: with --type json it is {_KINDS[likely].one}"
+        return f"stored as a string: with --type json it is {_KINDS[likely].one}"
 
     def _with_bytes(self, value: object) -> object:
         """Undo what the output does to bytes. JSON itself has none."""
@@ -168,8 +169,9 @@ class TypedValues:
         shown = typed if len(typed) <= 40 else typed[:40] + "..."
         type_ = "text" if _from_json(data) is _NONE else "json"
         raise UsageError(
-            f"{self.where} holds {there}{under}, and {shown!r} is not of that kind: write {forms}; "
-            f"with --type {type_} it is stored all the same, and programs may fail to read it"
+            f"{self.where} holds {there}{under}, but {shown!r} has a different type: write "
+            f"{forms}, or pass --type {type_} to store it anyway (applications may fail to read "
+            "it)"
         )
 
 
@@ -217,7 +219,7 @@ def _is_too_deep(value: object) -> bool:
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def _finite(digits: str) -> float:
@@ -274,14 +276,16 @@ def _text(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError as error:
-        raise UsageError(f"the value is no UTF-8 text ({error.reason}): use --type bytes") from None
+        raise UsageError(
+            f"the value is not valid UTF-8 ({error.reason}): use --type bytes"
+        ) from None
 
 
 def _int(data: bytes) -> int:
     try:
         return int(_text(data))
     except ValueError:
-        raise UsageError(f"{_text(data)[:40]!r} is no whole number") from None
+        raise UsageError(f"{_text(data)[:40]!r} is not a whole number") from None
 
 
 def _json(data: bytes) -> object:
@@ -290,8 +294,8 @@ def _json(data: bytes) -> object:
     except RecursionError:
         raise UsageError(_TOO_DEEP) from None
     except ValueError as error:
-        quoted = "a text needs quotes in JSON: '\"like this\"'"
-        raise UsageError(f"the value is no JSON: {error}; {quoted}") from None
+        quoted = "a string needs quotes in JSON: '\"like this\"'"
+        raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
     if _is_too_deep(value):
         raise UsageError(_TOO_DEEP)
     return value

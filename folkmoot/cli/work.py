@@ -46,23 +46,36 @@ if TYPE_CHECKING:
 codec_option = click.option(
     "--codec",
     type=click.Choice(["msgpack", "json", "bytes"]),
-    help="How the items are written: the programs' `codec=`.",
+    help="Item encoding; must match the application's `codec=`.",
 )
 
 
 @click.group(cls=CliGroup)
 def queue() -> None:
-    """Put items into a queue, and have commands work on them."""
+    """Add, process and inspect queue items."""
 
 
 @queue.command(cls=DataCommand)
 @type_option
 @codec_option
-@click.option("--priority", type=int, default=0, metavar="N", help="Higher ones come first.")
-@click.option("--delay", type=SECONDS, metavar="SECONDS", help="Not before so long.")
-@click.option("--key", default="", metavar="TEXT", help="One after the other with the same.")
-@click.option("--size", type=Whole(1), metavar="N", help="If this makes the queue: items at most.")
-@click.option("--attempts", type=Whole(0), metavar="N", help="If this makes the queue: deliveries.")
+@click.option(
+    "--priority", type=int, default=0, metavar="N", help="Higher priorities are delivered first."
+)
+@click.option(
+    "--delay", type=SECONDS, metavar="SECONDS", help="Delay delivery by this many seconds."
+)
+@click.option(
+    "--key", default="", metavar="TEXT", help="Items with the same key are processed one at a time."
+)
+@click.option(
+    "--size", type=Whole(1), metavar="N", help="Maximum items, if this creates the queue."
+)
+@click.option(
+    "--attempts",
+    type=Whole(0),
+    metavar="N",
+    help="Maximum deliveries per item, if this creates the queue.",
+)
 @click.argument("name", type=NAME)
 @click.argument("value")
 @click.pass_obj
@@ -78,10 +91,10 @@ def put(
     name: str,
     value: str,
 ) -> int:
-    """Put VALUE ("-": what comes in on standard input) into a queue. Prints the item's id.
+    """Add VALUE to a queue and print the item id.
 
-    It is stored as those that wait there are: a number where they are numbers, an object where they
-    are objects (typed as JSON), and text in an empty queue. --type says what it is.
+    A VALUE of "-" reads standard input. VALUE gets the type of the waiting items, or is a string
+    if the queue is empty. Write objects as JSON. Use --type to choose another type.
     """
     from folkmoot.cli.connect import with_cluster
 
@@ -124,13 +137,13 @@ async def _values_of(
 
 @queue.command(cls=GuardCommand)
 @codec_option
-@click.option("--once", is_flag=True, help="End after one item, with the command's exit code.")
+@click.option("--once", is_flag=True, help="Process one item and return the command's exit code.")
 @click.option(
     "--retry-delay",
     type=Number(min=0),
     default=1.0,
     metavar="SECONDS",
-    help="What fails comes again after so long, doubled each time.  [default 1]",
+    help="Delay before a failed item is retried; doubles each time.  [default 1]",
 )
 @timeout_option
 @session_option
@@ -151,15 +164,17 @@ def work(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command for each item of the queue NAME, one after the other.
+    """Run a command for each item in the queue NAME.
 
     \b
     folkmoot queue work films -- sh -c 'encode "$FOLKMOOT_VALUE"'
 
-    The command finds the item in FOLKMOOT_VALUE: a text as it is, anything else as JSON. It is done
-    when the command exits with 0; else it is delivered again, to this worker or another one. With
-    --timeout it ends when nothing has come for so long. Items are read as msgpack, which programs
-    write by default, unless --codec says otherwise.
+    Items are processed one at a time. The command gets the item in FOLKMOOT_VALUE: strings
+    unchanged, other values as JSON. Exit code 0 acknowledges the item. Otherwise it is
+    redelivered, possibly to another worker.
+
+    With --timeout, the worker exits after that long without an item. Items are decoded as
+    msgpack, the library default, unless you pass --codec.
     """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
@@ -204,8 +219,8 @@ async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> No
         found = (await _values_of(cluster, options, name, None)).codec
         if found != "msgpack":
             raise UsageError(
-                f"the items of queue {name!r} look like {found}: say how they are written, "
-                f"as with --codec {found}"
+                f"the items of queue {name!r} look like {found}: specify the encoding, for "
+                f"example --codec {found}"
             )
 
 
@@ -230,7 +245,7 @@ async def _run_for(
     try:
         return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
     except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
-        options.notice(f"item {task.id} cannot be handed over: {error}")
+        options.notice(f"item {task.id} cannot be passed to the command: {error}")
         return ExitCode.NOT_EXECUTABLE
     except NotExecutable:  # no fault of the item, and all others would fail alike
         await task.put_back()
@@ -258,13 +273,13 @@ def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
 @click.argument("name", type=NAME)
 @click.pass_obj
 def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
-    """List the items that are delivered next, in order. They stay where they are."""
+    """List the next items in delivery order, without removing them."""
     return _list(options, name, codec, lambda items: items.next(count, timeout=options.timeout))
 
 
 @queue.command(cls=CliCommand)
 @codec_option
-@click.option("--retry", is_flag=True, help="Put them into the queue again.")
+@click.option("--retry", is_flag=True, help="Return the items to the queue.")
 @click.option("--discard", is_flag=True, help="Forget them.")
 @click.argument("name", type=NAME)
 @click.argument("ids", type=int, nargs=-1, metavar="[ID...]")
@@ -277,20 +292,22 @@ def dead(
     name: str,
     ids: tuple[int, ...],
 ) -> int:
-    """List the items that have failed for good: all, or those with these ids.
+    """List, retry or discard dead-lettered items.
+
+    Applies to all dead-lettered items unless you give ids.
 
     \b
     folkmoot queue dead films
     folkmoot queue dead films --retry 17 18
     """
     if retry and discard:
-        raise click.UsageError("--retry and --discard: which of the two?")
+        raise click.UsageError("--retry cannot be used with --discard")
 
     async def use(items: Queue[bytes]) -> list[QueueItem[bytes]]:
         found = await items.dead(timeout=options.timeout)
         missing = sorted({*ids} - {one.id for one in found})
         if missing:
-            raise Absent(f"{', '.join(map(str, missing))}: no such item has failed for good")
+            raise Absent(f"{', '.join(map(str, missing))}: no such dead-lettered item")
         found = [one for one in found if one.id in ids or not ids]
         if retry:
             return await _change_each(options, found, items.retry)
@@ -311,7 +328,7 @@ async def _change_each(
             changed.append(item)
             options.applied = "maybe"
         else:
-            options.notice(f"item {item.id} was just retried or discarded by somebody else")
+            options.notice(f"item {item.id} was just retried or discarded by another client")
     if changed:
         options.applied = "yes"
     return changed
@@ -342,7 +359,12 @@ def _list(
 
 
 @click.command(cls=GuardCommand)
-@click.option("--timezone", default="UTC", metavar="NAME", help="As in Europe/Berlin.")
+@click.option(
+    "--timezone",
+    default="UTC",
+    metavar="NAME",
+    help="Time zone of the schedule, such as Europe/Berlin.  [default UTC]",
+)
 @session_option
 @grace_option
 @stop_option
@@ -360,19 +382,24 @@ def cron(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command at certain times, each time on one of many machines.
+    """Run a command on a cron schedule, each time on one of several hosts.
 
     \b
     folkmoot cron report '30 2 * * *' ./report.sh
+    folkmoot cron --timezone Europe/Berlin local-report '30 2 * * *' ./report.sh
 
-    Run the same on all machines that may do it. NAME is the schedule's; then come the cron
-    expression and the command, which finds the time that was due in FOLKMOOT_DUE.
+    The default time zone is UTC, not the host's local zone.
+
+    Run the same line on every host that may do the job. NAME identifies the schedule. Put
+    options before the cron expression. The command gets the scheduled time in FOLKMOOT_DUE.
     """
     when, *rest = command
     if rest[:1] == ["--"]:
         del rest[0]
     if not rest or " " not in when:
-        raise click.UsageError("give a cron expression, in quotes, and a command")
+        raise click.UsageError(
+            "expected a cron expression, in quotes, and a command: '30 2 * * *' ./report.sh"
+        )
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
         import anyio
@@ -403,7 +430,7 @@ def cron(
 @click.argument("name", type=NAME)
 @click.pass_obj
 def group(options: Options, name: str) -> int:
-    """List the members of a group, with what they say of themselves."""
+    """List the members of a group with their metadata."""
     from folkmoot.cli.connect import with_cluster
 
     async def use(cluster: Cluster) -> int:
@@ -421,7 +448,7 @@ def group(options: Options, name: str) -> int:
 @click.argument("service", type=NAME, required=False)
 @click.pass_obj
 def registry(options: Options, name: str, service: str | None) -> int:
-    """List the instances in the registry NAME, healthy or not: all, or those of one SERVICE.
+    """List healthy and unhealthy instances in the registry NAME, optionally for one SERVICE.
 
     \b
     folkmoot registry services api
@@ -458,15 +485,16 @@ def registry(options: Options, name: str, service: str | None) -> int:
     "limit",
     type=Number(min=0),
     metavar="SECONDS",
-    help="`wait` gives up after so long, with 75.  [default: never]",
+    help="For `wait`: exit with 75 after this long.  [default: no limit]",
 )
 @click.argument("name", type=NAME)
 @click.argument("action", type=click.Choice(["get", "down", "wait", "set"]), default="get")
 @click.argument("number", metavar="[N]", type=Whole(), required=False)
 @click.pass_obj
 def latch(options: Options, limit: float | None, name: str, action: str, number: int | None) -> int:
-    """Print what is left of the latch NAME, count it down by N (1), wait until it is 0, or set it
-    to N.
+    """Read, count down, set or wait for the latch NAME.
+
+    `down` subtracts N (default 1). `wait` blocks until the count is 0.
 
     \b
     folkmoot latch ready set 3          (or 1: a gate, which `down` opens)

@@ -118,11 +118,13 @@ class Trust:
         cluster, subject = subject_of(_uris(certificate))
         if cluster != self.cluster:
             raise RemoteProtocolError(
-                f"the certificate is of {subject} of the cluster {cluster!r}, and this is "
-                f"{self.cluster!r}"
+                f"the certificate belongs to {subject} of the cluster {cluster!r}, but this "
+                f"cluster is {self.cluster!r}"
             )
         if not (connection.server_side or subject.startswith(NODE)):
-            raise RemoteProtocolError(f"the certificate is of {subject}, which is no server")
+            raise RemoteProtocolError(
+                f"the certificate belongs to {subject}, which is not a server"
+            )
         now = _now()
         ends = [_end_of(certificate), *(at for at in self.authorities_end_at if at > now)]
         return Proof(subject, min(ends), self.authorities)
@@ -165,9 +167,9 @@ class Credentials:
             self._seen, self._retry_at = seen, now + _RETRY_S
             try:
                 self._trust, self._retry_at = self._renewed(), math.inf
-                logger.info("the certificates in %s were read again", self._directory)
+                logger.info("reloaded the certificates in %s", self._directory)
             except ConfigError as error:
-                logger.error("%s; those that were read before stay in use", error)
+                logger.error("%s; the previous certificates stay in use", error)
         return self._trust
 
     def lapse_of(self, proof: Proof) -> str:
@@ -192,8 +194,9 @@ class Credentials:
         new = self._read()
         if (new.cluster, new.subject) != (self.cluster, self.subject):
             raise ConfigError(
-                f"the certificate in {self._directory} is now of {new.subject} of {new.cluster!r}, "
-                f"and this is {self.subject} of {self.cluster!r}: renew it under the same name"
+                f"the certificate in {self._directory} now belongs to {new.subject} of "
+                f"{new.cluster!r}, but this process is {self.subject} of {self.cluster!r}: renew "
+                "it under the same name"
             )
         return new
 
@@ -211,8 +214,8 @@ class Credentials:
                 (cluster, subject), ends_at = subject_of(_uris(own)), _end_of(own)
         except FileNotFoundError as error:
             raise ConfigError(
-                f"there is no {error.filename}: `folkmoot certs issue` makes what a server or "
-                "client needs; with a token in FOLKMOOT_TLS_TOKEN, a client needs ca.crt only"
+                f"{error.filename} does not exist: use a directory created by `folkmoot certs "
+                "issue`, such as certs/node-1. A client with FOLKMOOT_TLS_TOKEN needs only ca.crt"
             ) from None
         except (OSError, ValueError, RemoteProtocolError) as error:
             raise ConfigError(
@@ -290,6 +293,6 @@ def credentials_in(config: TlsConfig, *, of_server: bool = False) -> Credentials
     if of_server and found is not None and not found.subject.startswith(NODE):
         raise ConfigError(
             f"tls.directory is {config.directory}, with the certificate of {found.subject}: a "
-            "server needs one of its own, `folkmoot certs issue node NAME`"
+            "server needs a node certificate from `folkmoot certs issue node NAME`"
         )
     return found

@@ -46,8 +46,8 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
         text = "storage.reserve_bytes is 0: a full disk stops the server"
         yield judged("settings", text, "Remove that setting.", warns=True)
     if tls["insecure"] and not tls["directory"]:
-        text = "tls.insecure: whoever reaches the ports may do everything"
-        yield judged("settings", text, "Make certificates: `folkmoot certs --help`.", warns=True)
+        text = "tls.insecure: anyone who can reach the ports has full access"
+        yield judged("settings", text, "Create certificates: `folkmoot certs --help`.", warns=True)
 
 
 def of_voters(count: int, down: int = 0) -> Finding:
@@ -58,7 +58,7 @@ def of_voters(count: int, down: int = 0) -> Finding:
     text = f"{count}, of which {(count - 1) // 2} may fail"
     if down:
         text = f"{count}, of which {down} down; {(count - 1) // 2 - down} more may fail"
-    return judged("voters", text, "Run three or five.", warns=count < 3 or count % 2 == 0)
+    return judged("voters", text, "Run three or five voters.", warns=count < 3 or count % 2 == 0)
 
 
 def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
@@ -71,7 +71,7 @@ def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
     loop = f"uvloop {uvloop}" if uvloop else "no uvloop (the extra `fast`)"
     yield Finding(State.OK, "versions", f"{host['python']}, {loop}, {host['system']}")
     if free is not None:
-        advice = "Give it more: all data is in memory, and writes are refused when that is full."
+        advice = "Add memory: all data is kept in memory, and writes are rejected when it is full."
         yield judged("memory", f"{size(max(free, 0))} free", advice, warns=free < MEMORY_MIN_BYTES)
     if swap is not None:
         text = (
@@ -91,7 +91,7 @@ def of_descriptors(room: int, wanted: int) -> Finding:
 def of_space(free_bytes: int, reserve_bytes: int) -> Finding:
     """Judge the room on a disk."""
     text = f"{size(free_bytes)} free, with a reserve of {size(reserve_bytes)}"
-    advice = "Free some space or enlarge it: below its reserve a leader refuses writes."
+    advice = "Free some space or enlarge the disk: a leader rejects writes below its reserve."
     room = free_bytes - reserve_bytes
     return judged("disk space", text, advice, warns=room < ROOM_MIN_BYTES, fails=room < 0)
 
@@ -100,7 +100,7 @@ def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Fin
     """Judge how long a disk takes to make a write durable."""
     text = f"a sync takes {usual_ms:.1f} ms"
     text += f", at worst {worst_ms:.1f}" if worst_ms > usual_ms else ""
-    advice = "Each write waits for one: use a local SSD that nothing else keeps busy."
+    advice = "Every write waits for a sync: use a dedicated local SSD."
     limit_ms = 1000 * election_timeout_s / 2
     is_slow = usual_ms > SYNC_MAX_MS or worst_ms > limit_ms
     return judged("disk speed", text, advice, warns=is_slow, fails=usual_ms > limit_ms)
@@ -109,7 +109,9 @@ def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Fin
 def of_file_system(kind: str) -> Finding:
     """Judge what the data directory lies on."""
     why = (
-        "Its files go with the machine or container" if kind in _FORGETFUL else "It may lose locks"
+        "Its files are lost with the host or container"
+        if kind in _FORGETFUL
+        else "It may lose locks"
     )
     advice = f"{why}: put data_dir on a local disk or a block volume."
     return judged("file system", kind, advice, warns=kind in _FORGETFUL | _REMOTE)
@@ -121,7 +123,7 @@ def of_certificate(left_s: float) -> Finding:
     return judged(
         "certificate",
         f"it and its authority last {days} more days",
-        "`folkmoot certs show` says which ends first. Issue it again; no restart is needed.",
+        "`folkmoot certs show` shows which expires first. Renew it; no restart is needed.",
         warns=days <= limits[State.WARNING],
         fails=days <= limits[State.CRITICAL],
     )
@@ -130,7 +132,7 @@ def of_certificate(left_s: float) -> Finding:
 def of_clock(server_s: float, asked_s: float, answered_s: float) -> Finding:
     """Judge a server's time of day, which it has told between two times of this machine."""
     off_s = max(server_s - answered_s, asked_s - server_s, 0)
-    advice = "Run NTP on both: certificates, tokens and schedules go by the time of day."
+    advice = "Run NTP on both: certificates, tokens and schedules depend on the system clock."
     text = f"{off_s:.1f} s off this machine's"
     return judged("clock", text, advice, warns=off_s > CLOCK_OFFSET_MAX_S)
 
@@ -145,7 +147,9 @@ def of_agreement(topic: str, by_member: Mapping[int, object], advice: str) -> Fi
 
 def of_machines(by_member: Mapping[int, Mapping[str, int]]) -> Iterator[Finding]:
     """Yield the types of machines that members have in different versions, or not all have."""
-    advice = "Start all with the newest (--machine): until then, what is new in it is refused."
+    advice = (
+        "Start all members with the newest --machine. Its new operations are rejected until then."
+    )
     for name in sorted({name for versions in by_member.values() for name in versions}):
         each = {
             node_id: f"version {versions[name]}" if name in versions else "missing"

@@ -32,7 +32,7 @@ MEASURES = {
     "down": Measure("{:,} of the members down", "Start them, or replace them.", {State.WARNING: 1}),
     "lag": Measure(
         "is {:,} entries behind",
-        "If that stays so, look at its disk and network.",
+        "If the lag persists, check its disk and network.",
         {State.WARNING: 100_000},
     ),
     "clients": Measure(
@@ -42,13 +42,13 @@ MEASURES = {
     ),
     "disk": Measure(
         "has {:,} MB left above its reserve",
-        "Free some space, or enlarge it.",
+        "Free some space, or enlarge the disk.",
         {State.WARNING: 500},
         -1,
     ),
     "certificate": Measure(
         "has a certificate or authority for {:,} more days",
-        "Issue it again; no restart is needed.",
+        "Renew it; no restart is needed.",
         {State.WARNING: 21, State.CRITICAL: 3},
         -1,
     ),
@@ -89,19 +89,23 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         text = f"the leader, member {said}, does not answer" if said else "no leader"
         yield State.CRITICAL, text, "Start a majority of the voters, and let them reach each other."
     elif all(one.is_drained or _is_cut_off(one, view) for one in up):
-        yield State.CRITICAL, "no member takes clients", "Take a drain back."
+        yield State.CRITICAL, "no member takes clients", "Run `folkmoot drain NODE --undo`."
     for one in up:
         if one.shortage:
             state = State.CRITICAL if one is view.leader else State.WARNING
-            yield state, f"member {one.node_id}: {one.shortage}", "Delete data, or give it more."
+            yield state, f"member {one.node_id}: {one.shortage}", "Delete data, or add capacity."
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice
         if view.leader is not None and _is_cut_off(one, view):
-            advice = f"Look at its log, and at the network to {one.peer_address}."
+            advice = f"Check its log and the network route to {one.peer_address}."
             yield State.WARNING, f"member {one.node_id} is cut off from the leader", advice
     if broken := view.best.get("broken"):
-        yield State.WARNING, f"broken resources: {broken}", "`folkmoot ls` says which, and why."
+        yield (
+            State.WARNING,
+            f"broken resources: {broken}",
+            "`folkmoot ls` shows the broken resources and their errors.",
+        )
     yield from _differences(up)
 
 
@@ -118,7 +122,7 @@ def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
         node_id = max(pairs, key=lambda one: len(pairs[one]))
         others = sorted(pairs[node_id])
         whom = f"member{'s' * (len(others) > 1)} {', '.join(map(str, others))}"
-        advice = "Make its machine deterministic, and replace the member that is wrong."
+        advice = "Make its state machine deterministic, and replace the member that diverged."
         yield State.CRITICAL, f"{name!r} is not the same on member {node_id} as on {whom}", advice
 
 

@@ -91,8 +91,8 @@ class Greeting:
         known = self._replica.raft.configuration.certificate_of(node_id)
         if known not in ("", certificate):
             raise ConfigError(
-                f"tls.directory has the certificate of {certificate}, and member {node_id} is "
-                f"known by that of {known}: start it with one of that name"
+                f"tls.directory has the certificate of {certificate}, but member {node_id} is "
+                f"registered as {known}: use a certificate with that name"
             )
         self.own = self.told[node_id] = attrs.evolve(self.own, certificate=certificate)
 
@@ -133,7 +133,7 @@ class Greeting:
         own = self._standing.identity.node_id
         if role != "peer" or type(told) is not dict:
             raise RemoteProtocolError(
-                f"role {role!r} on the listener for members; clients connect to "
+                f"this is the peer port, which does not accept role {role!r}; clients connect to "
                 f"{self.own.client_address}"
             )
         self._check_sender(node_id, cluster_id, told, identity)
@@ -244,9 +244,9 @@ class Greeting:
             raise RemoteProtocolError(f"{node_id} at {info.peer_address} is no other member")
         if theirs.cluster_id in self._standing.succeeds:
             raise NotAMember(
-                f"cluster {theirs.cluster_id.hex()} had lost its majority, and goes on as another "
-                f"one (folkmoot recover): move the data of member {node_id} aside, as it may hold "
-                "writes that the new cluster lacks, and have it --join"
+                f"cluster {theirs.cluster_id.hex()} lost its majority and was replaced (folkmoot "
+                f"recover): move the data of member {node_id} aside, as it may hold writes that "
+                "the new cluster lacks, and restart it with --join"
             )
         if own.is_founded and theirs.is_founded:
             self._check_member(theirs)
@@ -368,7 +368,7 @@ def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
 
 def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:
     return (
-        f"cluster {cluster_id.hex()} has begun, and the data directory of member {node_id} is new: "
-        "start it on the one that it had; if that is lost, let the cluster take it in anew: add "
-        "--join with the client address of another member"
+        f"cluster {cluster_id.hex()} already exists, but the data directory of member {node_id} "
+        "is new: start it on its original directory. If that is lost, add --join with the client "
+        "address of another member"
     )

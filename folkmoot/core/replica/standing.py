@@ -51,7 +51,7 @@ class WaitingForMembers(TraceEvent):
 
     def __str__(self) -> str:
         told = "; ".join(f"member {node_id}: {why}" for node_id, why in self.members.items())
-        return f"the cluster begins once all of its first members have started. Waiting for {told}"
+        return f"the cluster forms once all initial members have started. Waiting for {told}"
 
 
 @attrs.frozen
@@ -62,7 +62,7 @@ class ClusterFounded(TraceEvent):
     cluster_id: bytes
 
     def __str__(self) -> str:
-        return f"all first members are there: this is cluster {self.cluster_id.hex()}"
+        return f"all initial members have started: this is cluster {self.cluster_id.hex()}"
 
 
 class Standing:
@@ -143,9 +143,9 @@ class Standing:
         is_restored = self.identity.restore_id != NEVER_RESTORED
         if self.founding is not None and is_restored and code == NotAMember.code:
             message = (
-                "it is in another cluster still, which is older. To take this server into that, "
-                "remove its data directory, and --join. To begin a new one instead, stop all of "
-                "the old one, and restore each from this backup: what came later is lost"
+                "it still belongs to an older cluster. To join that cluster, remove this server's "
+                "data directory and use --join. To create a new one, stop all old members and "
+                "restore each from this backup, which discards later writes"
             )
         elif code == NotAMember.code:
             self.not_a_member = NotAMember(message)
@@ -165,10 +165,9 @@ class Standing:
         is the only one that votes. So its log is older than what it has acknowledged.
         """
         self.not_a_member = NotAMember(
-            f"the cluster has grown since this data directory was written, as member {node_id} is "
-            "in it: this is an old copy. Start the server on an empty directory, with --join. But "
-            f"if you have never added a member {node_id}, keep this directory: something has posed "
-            "as one"
+            f"this data directory is an old copy: it predates member {node_id}. Start the server "
+            f"on an empty directory, with --join. If you never added a member {node_id}, keep "
+            "this directory: something is impersonating a member"
         )
 
     # -- the beginning -------------------------------------------------------------------------
@@ -203,9 +202,9 @@ class Standing:
         elif now >= self._joined_at + SPOKEN_TO_S:
             own = self._replica.greeting.own
             self.not_a_member = NotAMember(
-                f"no member has spoken to this server for {SPOKEN_TO_S:g} s, and it knows none "
-                f"yet: it has been given up. Can the others reach {own.peer_address}? Start it "
-                "again then, on an empty directory, with --join"
+                f"the join was abandoned: no member has contacted this server for {SPOKEN_TO_S:g} "
+                f"s. Check that the members can reach {own.peer_address}, then restart it on an "
+                "empty directory, with --join"
             )
 
     def first_levels(self) -> Levels:

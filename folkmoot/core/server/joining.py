@@ -152,8 +152,8 @@ async def join(
     given = [one for one in given if one != own.client_address]
     if not given:
         raise ConfigError(
-            f"join.addresses names only this server itself, {own.client_address}: name a member of "
-            "the cluster, or nobody, to begin one"
+            f"join.addresses names only this server itself, {own.client_address}: specify an "
+            "existing member, or unset it to create a new cluster"
         )
     question = (
         "join",
@@ -161,7 +161,7 @@ async def join(
         *(wanted.replaces, wanted.votes, dict(levels), dict(calls), config.cluster),
         transport.identity or "",
     )
-    log.info("asking the cluster at %s to take this server in", wanted.addresses)
+    log.info("joining the cluster at %s", wanted.addresses)
     waiting, rounds = Absence(f"the cluster at {wanted.addresses}"), 0
     address, cluster_id = given[0], b""
     while True:
@@ -177,11 +177,13 @@ async def join(
                 raise _NoAnswer from error
             address, cluster_id = given[rounds % len(given)], b""
         except BadCommand as error:
-            raise NotAMember(f"the cluster does not take this server in: {error}") from error
+            raise NotAMember(f"the cluster rejected the join request: {error}") from error
         else:
             if answers.result is not None:
                 return identity_of(answers.result, directory_id)
-            waiting.goes_on("its leader has not agreed yet", anyio.current_time())
+            waiting.goes_on(
+                "the leader has not committed the join request yet", anyio.current_time()
+            )
         await anyio.sleep(PAUSE_S)
 
 
@@ -227,8 +229,9 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
             await ask_server(transport, address.strip(), ("status",), cluster_id)
         except OtherCluster:
             raise NotAMember(
-                f"{config.data_dir} is that of a cluster of this server alone, and {address} is in "
-                "another one: remove it with all that is in it to join that, or leave --join away"
+                f"{config.data_dir} holds a single-member cluster, but {address} belongs to a "
+                "different cluster: to join, use an empty data directory; to keep this cluster, "
+                "omit --join"
             ) from None
         except (Elsewhere, FolkmootError):
             continue  # it may have left long ago

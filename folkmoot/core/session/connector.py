@@ -402,7 +402,7 @@ class Connector:
     def _say_outage(self, now: float) -> None:
         since = self.outage.since
         assert since is not None, "nothing to say"
-        text = f"no server has served this client for {now - since:.1f} s; it goes on trying"
+        text = f"the cluster has been unavailable for {now - since:.1f} s; retrying"
         self.effects.warnings.append(f"{text}; {self.addresses.describe()}")
         self.outage.said(now)
 
@@ -410,5 +410,5 @@ class Connector:
         since, is_said = self.outage.since, self.outage.is_said
         self.outage.end()
         if is_said and since is not None:
-            text = f"served again after {now - since:.1f} s, by {self.address}"
+            text = f"reconnected after {now - since:.1f} s to {self.address}"
             self.effects.warnings.append(text)

@@ -55,11 +55,13 @@ class OwnCluster:
         """A server names its cluster. Raises RemoteProtocolError if the client is not to use it."""
         if not cluster_id:
             if self.met:
-                raise RemoteProtocolError(f"{address} belongs to a cluster that has not begun yet")
+                raise RemoteProtocolError(f"{address} belongs to a cluster that has not formed yet")
             return
         if self.met and self.met in succeeds:
             if is_check:  # while the old one serves, so somebody has begun a new one too early
-                raise RemoteProtocolError(f"{address} belongs to the cluster that comes next")
+                raise RemoteProtocolError(
+                    f"{address} belongs to a cluster that was recovered from this one"
+                )
             self.met = cluster_id
             if self.id:
                 self.id = cluster_id
@@ -74,8 +76,8 @@ class OwnCluster:
         """Go over to a cluster that is new to the client, or raise OtherCluster."""
         if not self.met and address not in self.given:
             raise OtherCluster(
-                f"{address} was named by a server whose cluster has not begun, and may be of "
-                "another one: give the addresses of all members"
+                f"{address} was advertised by a server whose cluster has not formed yet, and may "
+                "belong to another cluster: list all members in the URL"
             )
         if self.id or is_check or address not in self.given:
             self.refused(address, is_check=is_check)
@@ -120,8 +122,8 @@ class OwnCluster:
         """Say why no attempt can help this client any more; None if one can."""
         if self._stranger:
             return OtherCluster(
-                f"{self._stranger} belongs to another cluster than the other addresses: each "
-                "program would work with the one that answers first, so correct the list"
+                f"{self._stranger} belongs to another cluster than the other addresses: correct "
+                "the list, or clients may connect to different clusters"
             )
         if self._foreign and self._foreign.issuperset(self.given):
             return OtherCluster(
