@@ -22,11 +22,11 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
-    "Try it": {
+    "Get started": {
         "demo": ("folkmoot.cli.demo:demo", "Run a three-server failover demo."),
         "up": ("folkmoot.cli.up:up", "Run a local development cluster."),
     },
-    "Look": {
+    "Inspection": {
         "status": ("folkmoot.cli.status:status", "Show members, leader, lag and load."),
         "check": ("folkmoot.cli.check:check", "Check cluster health or a recorded history."),
         "doctor": ("folkmoot.cli.doctor:doctor", "Diagnose a host or cluster."),
@@ -48,7 +48,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "pub": ("folkmoot.cli.topics:pub", "Publish a message to a topic."),
         "sub": ("folkmoot.cli.topics:sub", "Subscribe to a topic."),
     },
-    "Coordinate": {
+    "Coordination": {
         "lock": ("folkmoot.cli.lock_and_elect:lock", "Run a command while holding a lock."),
         "semaphore": ("folkmoot.cli.lock_and_elect:semaphore", "Run a command under a semaphore."),
         "queue": ("folkmoot.cli.work:queue", "Add, process and inspect queue items."),
@@ -59,7 +59,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "elect": ("folkmoot.cli.lock_and_elect:elect", "Run a command as the elected leader."),
         "unlock": ("folkmoot.cli.resources:unlock", "Force the release of a lock."),
     },
-    "Operate": {
+    "Administration": {
         "server": ("folkmoot.cli.server:server", "Run one server of a cluster."),
         "member": ("folkmoot.cli.member:member", "List or change cluster members."),
         "session": ("folkmoot.cli.session:session", "Inspect or end a client session."),

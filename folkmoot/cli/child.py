@@ -47,7 +47,10 @@ def find(command: Sequence[str]) -> None:
         return
     if os.path.exists(command[0]):
         raise NotExecutable(f"{shlex.quote(command[0])} is not executable")
-    raise NotFound(f"{shlex.quote(command[0])} was not found")
+    advice = ""
+    if command[0].startswith("-"):
+        advice = ": it was read as the command to run; put options before the other arguments"
+    raise NotFound(f"{shlex.quote(command[0])} was not found{advice}")
 
 
 async def run_guarded(

@@ -120,6 +120,7 @@ _TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs
 _HINT_BY_CAUSE = {
     OTHER_RELEASE: _RELEASES,
     TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
+    "; clients connect to ": "use the server's client address in --url or FOLKMOOT_URL",
     "TLS: ": _TLS_MISMATCH,
     "during the TLS handshake": _TLS_MISMATCH,
 }

@@ -71,7 +71,14 @@ def log() -> None:
 @log.command()
 @click.argument("directory", type=click.Path(path_type=Path))
 @click.option("--entries", is_flag=True, help="List log batches and their entries instead.")
-@click.option("--from", "first", type=int, default=1, metavar="INDEX", help="With --entries.")
+@click.option(
+    "--from",
+    "first",
+    type=int,
+    default=1,
+    metavar="INDEX",
+    help="With --entries: first index to list.",
+)
 @click.option("--values", is_flag=True, help="With --entries: include operation arguments.")
 @click.pass_obj
 def inspect(options: Options, directory: Path, entries: bool, first: int, values: bool) -> int:

@@ -23,15 +23,15 @@ if TYPE_CHECKING:
 ASK_S = 2.0
 """So long each other member has to accept a connection, and again to answer."""
 PRICE = """\
-The members that are lost for good had a majority, so nobody can say any more what was acknowledged
-last. What this member has is made the beginning of a NEW cluster, of this member alone:
+Without a majority, there is no way to know which writes were acknowledged last. This command
+creates a NEW single-member cluster from this member's data:
 
-  - what only the others had is lost, however surely it was acknowledged;
-  - what this member had in its log, and no majority had, is kept, though it was never acknowledged;
-  - all sessions end: locks are free, and leaders are not leaders any more;
-  - the old members stop if they come back and reach this one. Move their data aside, and have them
-    join. Where they cannot reach it, a majority of them would go on as the old cluster, and two
-    clients could be inside of one lock: so keep them off, or keep this member's address.
+  - Writes that only the other members stored are lost, even if they were acknowledged.
+  - Uncommitted writes in this member's log are kept, although they were never acknowledged.
+  - All sessions end: locks are released, and elected leaders lose their leadership.
+  - Old members stop if they restart and reach this one. Move their data aside and rejoin them.
+    If they cannot reach it, a majority of them can resume the old cluster, and two clients could
+    hold the same lock. Keep them stopped, or keep this member's address.
 
 If a majority of the old members can still be started, do that instead."""
 

@@ -85,10 +85,7 @@ def up(
         load_machine(machine)  # what is wrong with it is told here, not by each server
     if add:
         if nodes or port or data or tls:
-            raise click.UsageError(
-                "--add always uses free ports and a temporary directory: omit the options that "
-                "set them"
-            )
+            raise click.UsageError("--add cannot be used with --nodes, --port, --data or --tls")
         code = running.run(lambda signals: add_server(options, machines), is_stream=True)
         return ExitCode.OK if code > 128 else code
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:

@@ -106,14 +106,14 @@ class TypedValues:
         kinds = {_kind(value) for value in self.replaced or self.known}
         if kinds == {"bytes"}:
             return data
-        if kinds <= {"texts"}:
+        if kinds <= {"strings"}:
             return _text(data)
         if _is_deep_json(data):
             raise UsageError(_TOO_DEEP)
         value = self._like_one_of(kinds, self._with_bytes(_from_json(data)), data)
         if value is not _NONE:
             return value
-        if "texts" in kinds or kinds == {"null"}:
+        if "strings" in kinds or kinds == {"null"}:
             return _text(data)
         return self._refuse(data, kinds)
 
@@ -124,7 +124,7 @@ class TypedValues:
         for a program that text is true.
         """
         likely = _reads_like(data)
-        if not isinstance(value, str) or likely == "texts":
+        if not isinstance(value, str) or likely == "strings":
             return ""
         there = self.replaced or self.known
         texts = [one.encode(errors="replace") for one in there if isinstance(one, str)]
@@ -251,7 +251,7 @@ class ValueKind(NamedTuple):
 
 
 _KINDS = {
-    "texts": ValueKind((str,), "a text", "any text"),
+    "strings": ValueKind((str,), "a string", "any text"),
     "bytes": ValueKind((bytes,), "bytes", '{"base64": "..."}'),
     "true or false": ValueKind((bool,), "true or false", "true or false"),
     "whole numbers": ValueKind((int,), "a whole number", "a whole number like 3"),
@@ -269,7 +269,7 @@ def _kind(value: object) -> str:
 def _reads_like(data: bytes) -> str:
     """Of which kind this is, read as JSON; a text where it is none."""
     value = _json_sample(data)
-    return "texts" if value is _NONE else _kind(value).removeprefix("whole ")
+    return "strings" if value is _NONE else _kind(value).removeprefix("whole ")
 
 
 def _text(data: bytes) -> str:

@@ -269,7 +269,13 @@ def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
 
 @queue.command("next", cls=CliCommand)
 @codec_option
-@click.option("-n", "count", type=click.IntRange(1, 1000), default=20, help="[default 20]")
+@click.option(
+    "-n",
+    "count",
+    type=click.IntRange(1, 1000),
+    default=20,
+    help="Maximum items to list.  [default 20]",
+)
 @click.argument("name", type=NAME)
 @click.pass_obj
 def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
@@ -280,7 +286,7 @@ def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
 @queue.command(cls=CliCommand)
 @codec_option
 @click.option("--retry", is_flag=True, help="Return the items to the queue.")
-@click.option("--discard", is_flag=True, help="Forget them.")
+@click.option("--discard", is_flag=True, help="Delete the items.")
 @click.argument("name", type=NAME)
 @click.argument("ids", type=int, nargs=-1, metavar="[ID...]")
 @click.pass_obj

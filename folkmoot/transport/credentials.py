@@ -214,7 +214,7 @@ class Credentials:
                 (cluster, subject), ends_at = subject_of(_uris(own)), _end_of(own)
         except FileNotFoundError as error:
             raise ConfigError(
-                f"{error.filename} does not exist: use a directory created by `folkmoot certs "
+                f"missing file {error.filename}: use a directory created by `folkmoot certs "
                 "issue`, such as certs/node-1. A client with FOLKMOOT_TLS_TOKEN needs only ca.crt"
             ) from None
         except (OSError, ValueError, RemoteProtocolError) as error:

@@ -81,7 +81,7 @@ def test_an_option_that_is_mistyped_is_no_value(words: list[str], said: str) -> 
         (["status", "--timeout", "inf"], "'inf' is not a valid number"),
         (["lock", "--grace", "soon", "l", "--", "true"], "'soon' is not a valid number"),
         (["counter", "c", "add", "one"], "'one' is not a valid whole number"),
-        (["get", "m", "\udcff"], "'\\udcff' is no UTF-8 text"),
+        (["get", "m", "\udcff"], "'\\udcff' is not valid UTF-8"),
     ],
 )
 def test_what_is_no_number_or_no_name_is_told_in_plain_words(words: list[str], said: str) -> None:

@@ -120,6 +120,6 @@ def test_what_is_no_data_directory_is_told(
     command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert app.run(["log", command, str(tmp_path)]) == ExitCode.USAGE
-    assert "is no data directory" in capsys.readouterr().err
+    assert "is not a Folkmoot data directory" in capsys.readouterr().err
     assert app.run(["log", command, str(tmp_path / "none")]) == ExitCode.USAGE
     assert not (tmp_path / "none").exists()

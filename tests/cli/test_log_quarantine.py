@@ -148,7 +148,7 @@ def test_only_what_the_log_says_is_marked(
     for at, call, said in (
         (index, "take", f"entry {index} is 'put' of "),
         (index, "create", f"entry {index} is 'put' of "),
-        (1, "put", "entry 1 is no command (initialize)"),
+        (1, "put", "entry 1 is not a command (initialize)"),
     ):
         line = ["log", "quarantine", str(directory), str(at), str(resource_id), call]
         assert app.run(line) == ExitCode.USAGE

@@ -118,9 +118,9 @@ def test_it_says_what_it_cannot_tell(world: Members, ask: Ask) -> None:
     )
     code, message = ask(5, "ls")
     assert code == ExitCode.USAGE
-    assert "is known no more: the log was compacted there" in message
-    assert "can be read, and not changed" in ask(last, "counter", "sold", "add")[1]
-    assert "'set' does not ask what is so" in ask(last, "set", "stock", "pears", "1")[1]
+    assert "is no longer available: the log was compacted" in message
+    assert "replayed state is read-only" in ask(last, "counter", "sold", "add")[1]
+    assert "'set' cannot be used with `log replay`" in ask(last, "set", "stock", "pears", "1")[1]
 
 
 def test_an_entry_that_stops_a_server_is_named(world: Members, ask: Ask) -> None:
@@ -131,5 +131,5 @@ def test_an_entry_that_stops_a_server_is_named(world: Members, ask: Ask) -> None
     code, message = ask(last + 1, "ls", shelf=lacking)
     assert code == ExitCode.USAGE
     assert f"entry {last} cannot be applied" in message
-    assert f"--until {last - 1} shows what was before" in message
+    assert f"--until {last - 1} shows the state before" in message
     assert "sold" not in [one["name"] for one in ask(last - 1, "ls", shelf=lacking)]

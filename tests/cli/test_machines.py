@@ -40,9 +40,9 @@ def test_a_module_in_the_current_folder_is_found() -> None:
     [
         ("limiter_here", "write package.module:Class"),
         (":TokenBucket", "write package.module:Class"),
-        ("limiter_heer:TokenBucket", "no module 'limiter_heer', neither in the current folder nor"),
+        ("limiter_heer:TokenBucket", "no module 'limiter_heer' in the current directory or"),
         ("limiter_here:Bucket", "limiter_here has no class 'Bucket'"),
-        ("limiter_here:number", "5 is no folkmoot.Machine"),
+        ("limiter_here:number", "5 is not a folkmoot.Machine"),
         ("limiter_broken:TokenBucket", "limiter_broken cannot be imported: SyntaxError"),
         ("limiter_lacking:TokenBucket", "cannot be imported: No module named 'no_such_module'"),
     ],

@@ -93,7 +93,7 @@ def test_a_change_that_was_lost_with_its_leader_is_asked_for_again(
         view(62, 63, voter=False),
     ]
     assert demote(monkeypatch, views, [41, 61]) == [("demote_member", 2, 5, False)] * 2
-    assert "another leader came" in capsys.readouterr().err
+    assert "the leader changed" in capsys.readouterr().err
 
 
 def test_what_a_member_says_of_itself_does_not_refuse_a_change(
@@ -111,7 +111,7 @@ def test_what_a_member_says_of_itself_does_not_refuse_a_change(
 
 def test_a_change_that_another_operator_undoes_is_over(monkeypatch: pytest.MonkeyPatch) -> None:
     views = [view(5, 40, voter=True), view(70, 71, voter=True)]
-    with pytest.raises(OutcomeUnknown, match="member 2 was changed by somebody else meanwhile"):
+    with pytest.raises(OutcomeUnknown, match="member 2 was changed concurrently by another client"):
         demote(monkeypatch, views, [41])
 
 
@@ -122,7 +122,7 @@ def test_a_change_that_has_begun_is_never_said_not_to_be_applied(
     """Reproduces "nothing was applied: it is safe to try again" where the majority was lost in the
     middle of a change, which the next leader then completes.
     """
-    with pytest.raises(OutcomeUnknown, match=f"may still come about: {error}"):
+    with pytest.raises(OutcomeUnknown, match=f"may still take effect: {error}"):
         demote(monkeypatch, [view(5, 40, voter=True), error], [41], timeout_s=0)
 
 

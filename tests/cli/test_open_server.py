@@ -31,7 +31,7 @@ async def test_it_refuses_or_warns(
             pass
     assert not (tmp_path / "data").exists()
     await check_plain_text(attrs.evolve(config, tls=TlsConfig(insecure=True)))
-    assert "there are no certificates" in caplog.text
+    assert "TLS is not configured" in caplog.text
 
 
 async def test_where_it_listens_is_what_counts(caplog: pytest.LogCaptureFixture) -> None:

@@ -155,4 +155,4 @@ def test_a_member_that_would_join_is_not_restored_as_a_cluster_of_one(
     assert run("snapshot save backup --data data") == 0
     line = "snapshot restore backup --data-dir new --address a:1,a:2 --set join.addresses=b:2"
     assert run(line) == 2
-    assert "a cluster of its own" in capsys.readouterr().err
+    assert "a separate cluster" in capsys.readouterr().err

@@ -151,7 +151,7 @@ def test_what_is_before_an_entry_is_saved_where_that_is_asked_for(
 ) -> None:
     path = directory.parent / "backup"
     assert save(path, directory, "--before", "7") == ExitCode.USAGE
-    assert "entry 7 is not in the log behind the snapshot" in capsys.readouterr().err
+    assert "entry 7 is not in the log after the snapshot" in capsys.readouterr().err
     assert app.run(["log", "inspect", str(directory), "--json"]) == 0
     last = json.loads(capsys.readouterr().out)["log_last_index"]
     assert save(path, directory, "--before", str(last), "--json") == 0
@@ -216,7 +216,7 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
     before = saved.read_bytes()
     data = saved.parent / "node-1"
     assert save(saved, data) == ExitCode.USAGE
-    assert "--force replaces it" in capsys.readouterr().err
+    assert "pass --force to overwrite it" in capsys.readouterr().err
     assert saved.read_bytes() == before
     assert save(saved, data, "--force") == 0
 
@@ -224,14 +224,17 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["save", "{0}/none/file", "--data", "{0}/node-1"], "is no directory"),
-        (["save", "{0}", "--data", "{0}/node-1"], "is a directory; name a file"),
-        (["save", "{0}/x", "--data", "{0}/none"], "is no data directory: it has no MANIFEST"),
-        (["inspect", "{0}/none"], "is no file"),
-        (["inspect", "{0}/node-1"], "is no file"),
+        (["save", "{0}/none/file", "--data", "{0}/node-1"], "is not a directory"),
+        (["save", "{0}", "--data", "{0}/node-1"], "is a directory; specify a file"),
+        (
+            ["save", "{0}/x", "--data", "{0}/none"],
+            "is not a Folkmoot data directory: it has no MANIFEST",
+        ),
+        (["inspect", "{0}/none"], "is not a file"),
+        (["inspect", "{0}/node-1"], "is not a file"),
         (["restore", "{0}/backup"], "no members"),
         (["restore", "{0}/backup", "--member", MEMBER], "no data_dir"),
-        (["restore", "{0}/none", "--member", MEMBER, "--data-dir", "{0}/new"], "is no file"),
+        (["restore", "{0}/none", "--member", MEMBER, "--data-dir", "{0}/new"], "is not a file"),
     ],
 )
 def test_what_is_asked_wrongly_is_told(
@@ -256,7 +259,7 @@ def test_a_directory_that_holds_something_is_left_alone(
     other.mkdir()
     (other / "letter").write_text("mine")
     assert restore(saved, other, *MACHINES) == ExitCode.USAGE
-    assert "is not empty, it has letter" in capsys.readouterr().err
+    assert "is not empty (it contains letter" in capsys.readouterr().err
     (other / "letter").unlink()
     assert restore(saved, other, *MACHINES) == 0, "an empty one is good"
 
@@ -297,8 +300,8 @@ def test_a_disk_without_room_for_the_file_leaves_nothing(
     path = directory.parent / "backup"
     assert save(path, directory) == ExitCode.STORAGE
     error = capsys.readouterr().err
-    assert "and 1000 are free there" in error
-    assert "name another place" in error
+    assert "but only 1000 are free" in error
+    assert "choose another location" in error
     assert [one.name for one in path.parent.iterdir()] == ["node-1"]
 
 
@@ -326,7 +329,7 @@ def test_a_restore_that_fails_leaves_nothing_and_what_a_crash_left_is_cleared(
     with monkeypatch.context() as patch:
         patch.setattr(snapshot_restore, "write_directory", full)
         assert restore(saved, directory, *MACHINES) == ExitCode.STORAGE
-    assert f"{directory} cannot be made" in capsys.readouterr().err
+    assert f"{directory} cannot be created" in capsys.readouterr().err
     assert sorted(one.name for one in saved.parent.iterdir()) == ["backup", "node-1"]
     left = saved.parent / "new.restoring"
     (left / "prefix").mkdir(parents=True)

@@ -67,10 +67,14 @@ def test_the_value_that_is_replaced_decides_in_a_map_of_many_kinds(
 @pytest.mark.parametrize(
     ("replaced", "typed", "said"),
     [
-        (True, "no", "true or false under 'k', and 'no' is not of that kind: write true or false;"),
-        (True, "0", "with --type json it is stored all the same"),
+        (
+            True,
+            "no",
+            "true or false under 'k', but 'no' has a different type: write true or false,",
+        ),
+        (True, "0", "pass --type json to store it anyway"),
         (3, "0.5", "a whole number under 'k', and '0.5' .* write a whole number like 3; .* json"),
-        (3, "5s", "with --type text it is stored all the same"),
+        (3, "5s", "pass --type text to store it anyway"),
         (0.1, "abc", "write a number like 0.5"),
         (0.1, "1" + 400 * "0", "write a number like 0.5"),
         (0.1, "1e999", "write a number like 0.5"),
@@ -122,7 +126,7 @@ def test_a_text_that_may_be_meant_otherwise_is_told(samples: Any, typed: str, me
     documents = [json.dumps(value).encode() for value in samples]
     values, data = TypedValues.like("map 'm'", documents), typed.encode()
     told = values.doubt(data, values.parse(data, None))
-    assert told == (f"stored as a text: with --type json it is {meant}" if meant else "")
+    assert told == (f"stored as a string: with --type json it is {meant}" if meant else "")
     of_a_text = values.instead_of("k", b'"x"' if samples else pack("x"))
     assert not of_a_text.doubt(data, of_a_text.parse(data, None))
 
@@ -162,8 +166,8 @@ def test_what_is_said_to_be_of_a_type_is(type_: Type, typed: str, value: Any) ->
     ("type_", "typed", "said"),
     [
         ("text", b"\xff", "use --type bytes"),
-        ("int", b"five", "'five' is no whole number"),
-        ("json", b"hello", "a text needs quotes"),
+        ("int", b"five", "'five' is not a whole number"),
+        ("json", b"hello", "a string needs quotes"),
         ("json", b"[" * 100_000, "too deep"),
     ],
 )
@@ -207,7 +211,7 @@ def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, clo
     """Reproduces one item that ended each `queue work`, and could not be listed."""
     values, data = TypedValues("", "json"), opens * depth + b"1" + closes * depth
     assert values.read(data) is data
-    with pytest.raises(ValueError, match="nests too deep"):
+    with pytest.raises(ValueError, match="nested too deeply"):
         values.decode(data)
     assert values.decode(opens * 100 + b"1" + closes * 100)
 

@@ -163,7 +163,7 @@ async def test_a_server_that_has_begun_alone_by_mistake_does_not_go_on_so(
     await machines.stop(2)
     config, files = config_of(2, JoinConfig(addresses="m1:2")), machines.disks[2]
     async with MemoryTransport(machines.network, "m2") as transport:
-        with pytest.raises(NotAMember, match="remove it with all that is in it"):
+        with pytest.raises(NotAMember, match="to join, use an empty data directory"):
             async with Node(config, transport=transport, files=files):
                 pass
 

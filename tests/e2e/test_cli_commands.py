@@ -177,7 +177,7 @@ def test_a_configuration_keeps_the_kind_of_each_value(run: Run, cluster: LocalCl
     assert run("set", "flags", "on", "False").code == 0
     refused = run("set", "flags", "pause", "0.5")
     assert refused.code == ExitCode.USAGE
-    assert "holds a whole number under 'pause', and '0.5' is not of that kind" in refused.err
+    assert "holds a whole number under 'pause', but '0.5' has a different type" in refused.err
     values = [
         json.loads(run("get", "flags", key, "--json").out)["value"] for key in ("on", "pause")
     ]
@@ -185,7 +185,7 @@ def test_a_configuration_keeps_the_kind_of_each_value(run: Run, cluster: LocalCl
 
 
 def test_a_text_that_reads_like_an_object_is_told(run: Run) -> None:
-    told = "stored as a text: with --type json it is an object\n"
+    told = "stored as a string: with --type json it is an object\n"
     first = run("set", "new-jobs", "1", '{"kind": "mail"}')
     assert (first.code, first.err) == (0, f"folkmoot: '1' is {told}")
     assert run("set", "new-jobs", "1", '{"kind": "news"}').err == "", "it was told"
@@ -323,7 +323,7 @@ def test_items_are_worked_on_by_commands(run: Run) -> None:
     done = run("queue", "work", "q", "--timeout", "0.2", "--", "sh", "-c", "echo $FOLKMOOT_VALUE")
     assert (done.code, done.out) == (0, "2\none\n")
     run("queue", "put", "q", "bad")
-    assert "stored as a text" in run("queue", "put", "q", "3").err
+    assert "stored as a string" in run("queue", "put", "q", "3").err
     assert [line.split("\t")[1] for line in run("queue", "next", "q").out.splitlines()] == [
         "bad",
         "3",
@@ -357,7 +357,7 @@ def test_a_dead_item_that_another_has_just_retried_is_left_alone(
     done = run("queue", "dead", name, option)
     assert "first" in run("queue", "next", name).out
     assert [line.split("\t")[1] for line in done.out.splitlines()] == ["second"]
-    assert "retried or discarded by somebody else" in done.err
+    assert "retried or discarded by another client" in done.err
 
 
 def test_a_failure_after_a_discard_says_that_it_was_applied(

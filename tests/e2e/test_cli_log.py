@@ -70,7 +70,7 @@ def test_the_entry_that_stops_a_server_is_found_in_the_middle_of_its_batch(
     assert {name: one for name, one in contents(directory).items() if name != "LOCK"} == before
     found = check(directory, shelf)
     assert f"index\t{index}" in found.stdout.splitlines()
-    assert "stop all servers, run the line behind `next` for each member" in found.stderr
+    assert "stop all servers, run the `next` command on each member" in found.stderr
 
 
 def test_a_lack_of_memory_that_no_entry_is_to_blame_for_is_told(tmp_path: Path) -> None:
@@ -79,11 +79,11 @@ def test_a_lack_of_memory_that_no_entry_is_to_blame_for_is_told(tmp_path: Path) 
     directory = write_directory(tmp_path / "node-1", world)
     once = check(directory, "tests.cli.failing_shelf:OnceKilledShelf", ONCE=str(tmp_path / "once"))
     assert once.returncode == 0, once.stderr
-    assert "the first try was ended by SIGKILL, the second was not" in once.stderr
+    assert "the first attempt was ended by SIGKILL, but the second was not" in once.stderr
     heavy = check(directory, "tests.cli.failing_shelf:HeavyShelf")
     assert heavy.returncode == ExitCode.INTERNAL
     assert "the process that replayed it was ended by SIGKILL" in heavy.stdout
-    assert "it did not come to the log" in heavy.stderr
+    assert "failed before it reached the log" in heavy.stderr
 
 
 def test_a_log_without_a_fault_is_said_to_be_sound(tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_a_log_without_a_fault_is_said_to_be_sound(tmp_path: Path) -> None:
 def test_what_is_wrong_with_the_question_is_told_once(tmp_path: Path) -> None:
     found = check(tmp_path, "tests.core.shelf:Shelf")
     assert found.returncode == ExitCode.USAGE
-    assert found.stderr.count("is no data directory") == 1
+    assert found.stderr.count("is not a Folkmoot data directory") == 1
     assert found.stdout == ""
 
 

@@ -170,7 +170,7 @@ def test_the_only_server_is_not_drained(operator: Operator) -> None:
     """Reproduces a command that waited for ever for somebody else to lead."""
     operator.begin()
     refused = operator.run("drain", "1")
-    assert (refused.code, "nobody could lead" in refused.err) == (ExitCode.UNAVAILABLE, True)
+    assert (refused.code, "no other voter is up" in refused.err) == (ExitCode.UNAVAILABLE, True)
     operator.does("set", "users", "ann", "2")
 
 
@@ -201,7 +201,7 @@ def test_one_member_that_is_left_begins_a_new_cluster(operator: Operator) -> Non
     for number in (1, 2):  # they would be a majority of the old cluster
         assert machines.processes.pop(number).wait(20) == ExitCode.CANNOT_START
         shutil.rmtree(machines.directory / str(number))
-    assert "goes on as another one" in (machines.directory / "1.log").read_text()
+    assert "lost its majority and was replaced" in (machines.directory / "1.log").read_text()
     operator.grow(1)
     assert sorted(operator.parts().values()) == ["voter", "voter"]
 
@@ -215,7 +215,7 @@ def test_a_cluster_that_lives_is_not_recovered(operator: Operator) -> None:
     directory = machines.directory / "3"
     command = "recover", str(directory), "--force-new-cluster", "--yes"
     refused = operator.run(*command, "--address", operator.address(3))
-    assert (refused.code, "the cluster lives" in refused.err) == (ExitCode.USAGE, True)
+    assert (refused.code, "the cluster is still running" in refused.err) == (ExitCode.USAGE, True)
     machines.kill(1)
     machines.processes[2].send_signal(signal.SIGSTOP)  # with this one it would be a majority
     refused = operator.run(*command, "--address", operator.address(3))

@@ -108,9 +108,9 @@ def test_none_falls_back_to_plain_text(cluster: LocalCluster, tmp_path: Path) ->
     )
     for line, code, said in [
         ("status", ExitCode.USAGE, "needs a certificate"),
-        (f"{server} --join {cluster.url}", ExitCode.USAGE, "give --tls DIR"),
+        (f"{server} --join {cluster.url}", ExitCode.USAGE, "pass --tls DIR"),
         (server, ExitCode.CANNOT_START, "tls.insecure = true"),
-        (f"{server} --insecure", ExitCode.CANNOT_START, "WARNING there are no certificates"),
+        (f"{server} --insecure", ExitCode.CANNOT_START, "WARNING TLS is not configured"),
     ]:
         assert said in run(cluster.url, line, code, **without)
 
@@ -137,7 +137,9 @@ def test_restore_and_recover(tmp_path: Path) -> None:
         old.kill()
         run(url, f"snapshot restore {tmp_path}/backup --data-dir {tmp_path}/data {address}")
         recover = f"recover {old.directory}/node-1 --force-new-cluster --yes {address}"
-        assert "cannot be asked" in run(url, recover, ExitCode.USAGE, FOLKMOOT_TLS_DIRECTORY="")
+        assert "a certificate is required" in run(
+            url, recover, ExitCode.USAGE, FOLKMOOT_TLS_DIRECTORY=""
+        )
         run(url, recover)
         for data in tmp_path / "data", old.directory / "node-1":
             server = f"server --data-dir {data} {address} --tls {old.directory}/certs/node-2"

@@ -499,7 +499,7 @@ def test_a_port_in_use_leaves_no_cluster_behind_that_wants_it(tmp_path: Path) ->
         write_layout(data, plan(1, int(port)))
         done = run("up", "--data", str(data))
     assert done.returncode == ExitCode.USAGE
-    assert f"end what listens there: {data} keeps its ports" in done.stderr
+    assert f"{data} keeps its ports and may already be running; stop the process" in done.stderr
 
 
 def test_a_machine_of_ones_own_is_loaded_or_refused_by_name(tmp_path: Path) -> None:
@@ -514,7 +514,7 @@ def test_a_machine_of_ones_own_is_loaded_or_refused_by_name(tmp_path: Path) -> N
     for machine, why in (
         ("no.such.module:Thing", "no.such.module"),
         ("folkmoot.core.state.machine:Thing", "Thing"),
-        ("folkmoot.core.types:NodeId", "is no folkmoot.Machine"),
+        ("folkmoot.core.types:NodeId", "is not a folkmoot.Machine"),
         ("nonsense", "package.module:Class"),
     ):
         ended = start(machine)

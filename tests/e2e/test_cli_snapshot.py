@@ -183,7 +183,7 @@ async def test_bug_k7_an_old_member_that_lives_has_no_part_in_the_new_cluster(
     restore(backup, servers, 2, 3)
     for server in servers.servers[1:]:
         server.start()
-    await until(lambda: "member 1: it is in another cluster still" in _log(servers, 2))
+    await until(lambda: "member 1: it still belongs to an older cluster" in _log(servers, 2))
     first = servers.server(1)
     first.kill()
     shutil.move(first.directory / "node-1", tmp_path / "old-1")
@@ -312,5 +312,5 @@ async def test_a_disk_too_small_for_the_file_leaves_nothing(
             await client.map("users").set(f"user-{number}", "x" * 65_000)
     done = await save(servers.url, small_disk / "backup")
     assert done.returncode == ExitCode.STORAGE, done.stderr
-    assert "free there" in json.loads(done.stderr)["error"]["message"]
+    assert " are free" in json.loads(done.stderr)["error"]["message"]
     assert os.listdir(small_disk) == []

@@ -94,7 +94,7 @@ def test_a_command_that_asks_for_a_password_gets_it(shell: Shell) -> None:
 
 def test_in_the_background_it_says_what_it_waits_for(shell: Shell) -> None:
     shell.type(f"{FOLKMOOT} lock behind -- sh -c 'read code; exit $code' &\n")
-    shell.expect("waits for the terminal")
+    shell.expect("is waiting for the terminal")
     shell.type("fg\n7\n")
     shell.expect("status 7")
 

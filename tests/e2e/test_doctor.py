@@ -44,9 +44,9 @@ def findings(url: str, line: str = "", code: int = 0) -> str:
         ("--set raft.heartbeat=1", "CRITICAL settings: "),
         ("--set storage.fsync=false", "CRITICAL settings: storage.fsync is off"),
         ("--set admin.listen=127.0.0.1:{taken}", "CRITICAL ports: 127.0.0.1:{taken}"),
-        ("--set admin.listen=0.0.0.0:0", "CRITICAL certificate: there are no certificates"),
+        ("--set admin.listen=0.0.0.0:0", "CRITICAL certificate: TLS is not configured"),
         ("--tls certs/node-1", "CRITICAL certificate: it and its authority last 1 more"),
-        ("--tls nothing", "CRITICAL certificate: there is no"),
+        ("--tls nothing", "CRITICAL certificate: missing file"),
         ("--set storage.keyring=nothing", "CRITICAL keyring"),
         ("--data-dir certs/ca.crt/data", "CRITICAL data directory"),
         ("--set audit.directory=certs/ca.crt/x", "CRITICAL audit trail"),
@@ -77,7 +77,7 @@ def test_after_the_start_and_after_the_end(monkeypatch: pytest.MonkeyPatch) -> N
         run(url, "set PLANTED PLANTED PLANTED")
         token = run(url, "token issue me").strip()
         assert "WARNING election timeout: 0.5 s on member 1" in findings(url)
-        assert "-> Give all the same" in run(url, "doctor")
+        assert "-> Use the same raft.election_timeout_s" in run(url, "doctor")
         run(url, "debug up", FOLKMOOT_TLS_TOKEN=token)
         assert "WARNING access" in findings(url, config), "it asks as the operator"
         assert "File exists" in run(url, "debug up", 2)
@@ -112,9 +112,9 @@ def test_what_is_not_this_members() -> None:
             until(lambda: anyio.run(asking)["members"][2]["certificate"], "node/3")  # noqa: B023
         cluster.server(3).kill()
         for options, said in {
-            "--data-dir new": "the cluster has begun, and new is new",
+            "--data-dir new": "the cluster already exists, but new is new",
             f"--data-dir {cluster.directory}/node-2": "belongs to member 2",
-            f"--tls {cluster.directory}/certs/node-2": "Give it that of node/3",
+            f"--tls {cluster.directory}/certs/node-2": "Use the certificate of node/3",
             "--tls other/node-3": "not signed by an authority",
         }.items():
             assert said in findings(url, f"{config} {options}", 1)
@@ -134,7 +134,7 @@ def test_a_machine_that_one_member_lacks_and_servers_of_another_release(
         until(lambda: said in findings(cluster.url))
         monkeypatch.setattr(client_frames, "PROTOCOL_VERSION", 1)
         config = f"--config {cluster.server(1).config_path}"
-        assert "Another release runs there" in findings(cluster.url, config, 1)
+        assert "It runs a different release" in findings(cluster.url, config, 1)
 
 
 def test_a_password_in_a_url_is_not_repeated() -> None:

@@ -267,7 +267,7 @@ async def test_good_files_are_taken_and_bad_ones_are_not(
         for file in files:
             shutil.copy(own / file, own / "node-1")
         assert await presented() == first
-        assert f"{why}; those that were read before stay in use" in caplog.text
+        assert f"{why}; the previous certificates stay in use" in caplog.text
     certificates.issue(own, "node", "1")
     assert await presented() != first
 

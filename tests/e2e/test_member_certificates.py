@@ -126,7 +126,7 @@ async def test_no_other_certificate_speaks_as_a_member(servers: Servers) -> None
         peer = servers.nodes[1].server.peers.links[NodeId(3)]
         await until(lambda: "node/unused cannot speak as member 3" in peer.refused)
     assert servers.nodes[1].server.replica.standing.not_a_member is None
-    with pytest.raises(ConfigError, match="known by that of node/c"):
+    with pytest.raises(ConfigError, match="registered as node/c"):
         await servers.start(3, "unused")
 
 

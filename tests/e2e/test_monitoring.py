@@ -148,7 +148,9 @@ def faults(cluster: LocalCluster) -> Iterator[str]:
 def test_check(cluster: LocalCluster) -> None:
     assert "certificate_1=364" in run(cluster.url, "check")
     assert "for 364 more days" in run(cluster.url, "check --critical certificate=400", 2)
-    assert "UNKNOWN - 'dsik=1' is no limit" in run(cluster.url, "check --warning dsik=1", 3)
+    assert "UNKNOWN - 'dsik=1' is not a valid threshold" in run(
+        cluster.url, "check --warning dsik=1", 3
+    )
     assert "UNKNOWN - No such option" in run(cluster.url, "check --warnign disk=1", 3)
     expected = {
         "paused": (1, "WARNING - 1 of the members down"),

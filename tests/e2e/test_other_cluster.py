@@ -63,7 +63,7 @@ async def test_a_question_for_a_member_is_not_put_to_another_server(two: tuple[s
     (member,) = (await members.look([two[1]], timeout_s=10)).members
     with pytest.raises(OtherCluster):
         await members.ask(two[0], "status", timeout_s=10, who=Expected(member.cluster_id, 1))
-    with pytest.raises(ConnectionLost, match="has led to member 1, not 2"):  # as a balancer may
+    with pytest.raises(ConnectionLost, match="reached member 1, not 2"):  # as a balancer may
         await members.ask_member(attrs.evolve(member, node_id=2), "drain", True, timeout_s=10)
     await members.ask_member(attrs.evolve(member, node_id=2), "status", timeout_s=10, or_any=True)
     assert not (await members.look([two[1]], timeout_s=10)).members[0].is_drained

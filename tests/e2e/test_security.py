@@ -80,7 +80,7 @@ def test_a_server_needs_a_servers_certificate(cluster: LocalCluster) -> None:
         timeout=30,
     )
     assert done.returncode == ExitCode.CANNOT_START, done.stderr
-    assert "a server needs one of its own" in done.stderr
+    assert "a server needs a node certificate" in done.stderr
 
 
 @pytest.mark.anyio
@@ -106,4 +106,4 @@ async def test_certificates_are_renewed_while_all_runs(cluster: LocalCluster) ->
     (own / "node-2" / "tls.key").write_text("nothing")
     async with folkmoot.open(f"folkmoots://{cluster.addresses[1]}") as client:
         await client.counter("visits").add(1)
-    assert "those that were read before stay in use" in cluster.servers[1].log_path.read_text()
+    assert "the previous certificates stay in use" in cluster.servers[1].log_path.read_text()

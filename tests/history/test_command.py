@@ -48,7 +48,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
         (GOOD.replace('"format": 1', '"format": 2'), [], 3, "has format 2"),
         (GOOD, ["h"], 3, "give each file once"),
         (GOOD, ["missing"], 3, "missing: No such file"),
-        (GOOD, ["--html", "h"], 3, "ends in .html"),
+        (GOOD, ["--html", "h"], 3, "must end in .html"),
     ],
     ids=lambda value: "" if "{" in str(value) else None,
 )
@@ -70,5 +70,5 @@ def test_json_and_the_picture(run: Run) -> None:
 
 def test_it_says_where_answers_are_not_checked(run: Run) -> None:
     partly = told("map: good\na: set('k', 'x') -> 5\nb: read size() -> 1")
-    assert "some answers are not checked" in run(partly)[1]
-    assert "some answers are not checked" not in run(GOOD)[1]
+    assert "some results were not checked" in run(partly)[1]
+    assert "some results were not checked" not in run(GOOD)[1]

@@ -43,7 +43,7 @@ async def test_only_a_listener_that_asks_for_it_lets_it_in(tmp_path: Path, anony
 
 @pytest.mark.anyio
 @pytest.mark.parametrize(
-    ("host", "cluster", "why"), [("server", "there", "'there'"), ("client", "here", "no server")]
+    ("host", "cluster", "why"), [("server", "there", "'there'"), ("client", "here", "not a server")]
 )
 async def test_it_checks_the_server(tmp_path: Path, host: str, cluster: str, why: str) -> None:
     world = World("tls")

@@ -296,7 +296,7 @@ def test_that_no_server_is_in_reach_is_logged_with_the_addresses_and_so_is_the_e
             await client.wait_ready(timeout=10)
 
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
-    assert caplog.messages[1].startswith("served again after ")
+    assert caplog.messages[1].startswith("reconnected after ")
 
 
 class Waiting:

@@ -31,7 +31,7 @@ def hear(world: Members, fields: list[Any], identity: str) -> bool:
 
 
 def test_a_server_does_not_start_with_the_certificate_of_another() -> None:
-    with pytest.raises(ConfigError, match="member 1 is known by that of node/1"):
+    with pytest.raises(ConfigError, match="member 1 is registered as node/1"):
         certified()[1].replica.greeting.present("node/2")
 
 

@@ -62,7 +62,7 @@ def test_bug_d7_a_lost_disk_does_not_vote_again() -> None:
     world[3].files = MemoryFiles()
     world[3].start()
     error = world[3].replica.standing.not_a_member
-    assert "and the data directory of member 3 is new" in str(error)
+    assert "but the data directory of member 3 is new" in str(error)
     world.run(3)
     assert world[3].replica.raft.configuration.voters == set()
 
@@ -271,7 +271,7 @@ def test_the_founder_does_not_lead_from_a_copy_of_the_time_when_it_was_alone() -
     world.elect()
     world[1].files = MemoryFiles(copy)
     world[1].start()
-    assert "this is an old copy" in str(world[1].replica.standing.not_a_member)
+    assert "this data directory is an old copy" in str(world[1].replica.standing.not_a_member)
 
 
 def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
@@ -280,7 +280,7 @@ def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
     after[1].replica.standing.succeeds = [before[1].replica.cluster_id]
     error = refusal(after, hello(before, 2))
     assert isinstance(error, NotAMember)
-    assert "had lost its majority, and goes on as another one" in str(error)
+    assert "lost its majority and was replaced" in str(error)
 
 
 @pytest.mark.parametrize("wrong", [{"machines": 5}, {"beginning": []}])

@@ -455,7 +455,7 @@ def test_a_newcomer_that_no_member_speaks_to_stops() -> None:
     world.pass_on = lambda one: [] if newcomer.node_id in (one.sender, one.target) else [one]
     world.run(GIVE_UP_S + SPOKEN_TO_S)
     assert newcomer.node_id not in present(world).members
-    assert "no member has spoken to this server for 120 s" in reason(newcomer)
+    assert "no member has contacted this server for 120 s" in reason(newcomer)
 
 
 def test_a_newcomer_waits_for_a_snapshot_that_takes_long() -> None:

@@ -585,7 +585,7 @@ def test_a_cluster_that_has_not_begun_yet_is_none_to_go_on_in() -> None:
     client.lose()
     client.wait_for_attempt()
     client.accept(cluster=b"", limits={"succeeds": [before]})
-    assert "has not begun yet" in client.disconnects[-1]
+    assert "has not formed yet" in client.disconnects[-1]
     assert client.core.connector.addresses.cluster.id == before
 
 
@@ -766,7 +766,7 @@ def test_an_outage_is_told_within_two_seconds_again_ever_more_rarely_and_at_its_
     client.wait_for_attempt()
     client.accept()
     client.session()
-    assert client.warnings[-1].startswith("served again after 7")
+    assert client.warnings[-1].startswith("reconnected after 7")
 
 
 def test_a_short_interruption_is_not_told() -> None:
@@ -832,7 +832,7 @@ def test_the_end_of_an_outage_is_told_at_once_even_if_the_session_is_still_in_do
     client.do(client.target())
     client.wait(3.5)
     client.answer_question()
-    assert client.warnings[-1].startswith("served again")
+    assert client.warnings[-1].startswith("reconnected")
     assert client.state_names == ["connected", "suspended"]
 
 

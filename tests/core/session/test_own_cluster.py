@@ -144,7 +144,9 @@ def test_a_server_whose_cluster_has_not_begun_is_asked_without_checks() -> None:
 def test_and_what_it_names_leads_to_no_cluster() -> None:
     cluster = OwnCluster(["a"])
     cluster.welcomed("a", b"", (), is_check=False)
-    with pytest.raises(OtherCluster, match="b was named by a server whose cluster has not begun"):
+    with pytest.raises(
+        OtherCluster, match="b was advertised by a server whose cluster has not formed"
+    ):
         cluster.welcomed("b", CLUSTER, (), is_check=False)
     cluster.welcomed("a", CLUSTER, (), is_check=False)
     cluster.welcomed("b", CLUSTER, (), is_check=False)

@@ -246,7 +246,7 @@ def test_a_member_that_is_restored_once_more_does_not_vote() -> None:
     new.run(5)
     assert new[3].replica.raft.configuration.voters == set()
     waiting = str(new[3].events(WaitingForMembers)[0])
-    assert "member 1: it is in another cluster still" in waiting
+    assert "member 1: it still belongs to an older cluster" in waiting
     assert "the data directory of member 3 is new" in str(new[3].refusals[-1])
 
 

@@ -140,7 +140,7 @@ def test_a_pod_that_lost_its_volume_comes_back_as_a_new_member(
 def test_a_pod_that_waits_to_join_is_alive_and_stops_when_told(network: Network) -> None:
     alone = pod(network, 3)
     alone.start()
-    until(lambda: "to take this server in" in alone.log)
+    until(lambda: "joining the cluster at" in alone.log)
     assert alone.passes("liveness")
     assert not alone.passes("readiness")
     (no_failure,) = files.directive("folkmoot.service", "SuccessExitStatus")
