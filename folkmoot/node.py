@@ -38,11 +38,18 @@ log = loggers.server
 
 
 class Node:
-    """One member, running from `__aenter__` to `__aexit__`.
+    """A server that runs in this process for the duration of an `async with` block.
 
-    Leaving the context stops it gracefully: leadership is handed over, what is under way is
-    finished, the log is flushed. Where the server had to stop by itself (StorageError, or a machine
-    that raised), that error is raised out of the context.
+    Leaving the block transfers leadership, finishes requests in flight and flushes the log. If a
+    failure such as `StorageError` stops the server, the block raises it.
+
+    Args:
+        config: The server's settings.
+        machines: Custom state machines to serve in addition to the built-in ones.
+        transport: A replacement for the network, for tests.
+        files: A replacement for the file system, for tests.
+        clock: The monotonic clock.
+        rng: The source of randomness.
     """
 
     def __init__(
@@ -58,7 +65,7 @@ class Node:
         self.config = config if config is not None else NodeConfig()
         self.failed: BaseException | None = None
         self.admin_url = ""
-        """Where its admin port is, once it listens."""
+        """The URL of the admin port, once it is listening."""
         self._is_started = False
         self._registry = Registry.of([*BUILTIN_MACHINES, *machines])
         self._given_transport = transport
@@ -177,15 +184,16 @@ class Node:
                 await self.transport.__aexit__(None, None, None)
 
     async def stop(self) -> None:
-        """Stop gracefully. Repeating it is allowed."""
+        """Stop the server gracefully. Idempotent."""
         if self._stopped is not None and not self._stopped.is_set():
             await self.server.stop()
             await self._stopped.wait()
 
     async def wait_stopped(self) -> None:
-        """Wait until the server has stopped, for whatever reason.
+        """Wait until the server has stopped. If it failed, `failed` holds the error.
 
-        `failed` says why where it had to.
+        Raises:
+            UsageError: The node has not been started.
         """
         if self._stopped is None:
             raise UsageError(f"node {self.config.node_id} has not been started")
@@ -193,29 +201,26 @@ class Node:
 
     @property
     def is_serving(self) -> bool:
-        """Whether it has started, and has not begun to stop."""
+        """Whether the server has started and is not stopping."""
         return self._is_started and self.failed is None and not self.server.incoming.is_closing
 
     @property
     def client_address(self) -> str:
-        """Where clients reach this member."""
+        """The address that clients connect to."""
         return self.server.client_address
 
     @property
     def peer_address(self) -> str:
-        """Where other members reach this member."""
+        """The address that other members connect to."""
         return self.server.peer_address
 
     @property
     def progress(self) -> Progress | None:
-        """What takes long at the moment, if anything: restoring the state, or receiving it.
-
-        Also while it is being started.
-        """
+        """The progress of a state restore or snapshot transfer, if any, including during startup."""
         return None if self._tasks is None else self.server.progress.present
 
     def status(self) -> dict[str, Any]:
-        """This member's view of the cluster and of itself."""
+        """Return this member's view of itself and the cluster."""
         return self.server.status()
 
     def __repr__(self) -> str:

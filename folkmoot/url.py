@@ -60,7 +60,7 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
         text = f"{said}: {_instead(url)}"
         raise UsageError(text if "://" in url else f"{text}; a directory is Path({url!r})")
     if url.startswith("~"):
-        raise UsageError(f"{said}: ~ is not expanded here: write Path({url!r}).expanduser()")
+        raise UsageError(f"{said}: ~ is not expanded: write Path({url!r}).expanduser()")
     return None, url
 
 
@@ -88,8 +88,8 @@ def check_secure(url: object, tls_directory: str) -> None:
         _check_no_password(url)
     if isinstance(url, str) and url.startswith(SECURE_SCHEME) and not tls_directory:
         raise UsageError(
-            f"{url!r} needs a certificate: give its folder, tls=DIR, or FOLKMOOT_TLS_DIRECTORY; "
-            "`folkmoot certs issue client NAME` makes one"
+            f"{url!r} needs a certificate: pass tls=DIR or set FOLKMOOT_TLS_DIRECTORY; `folkmoot "
+            "certs issue client NAME` creates one"
         )
 
 
@@ -105,7 +105,7 @@ def addresses_of(url: str) -> list[str]:
         right = _servers_in(url) or (
             f"{_SERVERS} in --url or FOLKMOOT_URL; `folkmoot up` starts a cluster here"
         )
-        raise UsageError(f"{url!r} names no servers, and commands need some: {right}")
+        raise UsageError(f"{url!r} is not a server URL: {right}")
     found = []
     parts = url.removeprefix(SCHEME).rstrip("/").split(",")
     if url.split() != [url] or not all(parts):
@@ -117,9 +117,9 @@ def addresses_of(url: str) -> list[str]:
         except ConfigError as error:
             raise UsageError(f"{url!r}: {_servers_in(url) or error}") from None
         if not _HOST.fullmatch(host):
-            raise UsageError(f"{url!r}: {host!r} is no host; {_SERVERS}")
+            raise UsageError(f"{url!r}: {host!r} is not a valid host; {_SERVERS}")
         if port == 0:
-            raise UsageError(f"{url!r}: port 0 is no port to connect to; {_SERVERS}")
+            raise UsageError(f"{url!r}: cannot connect to port 0; {_SERVERS}")
         found.append(format_address(host, port))
     return found
 
@@ -128,7 +128,8 @@ def _check_no_password(url: str) -> None:
     """Refuse it without repeating it: errors go into logs and bug reports."""
     if "@" in url or "?" in url:
         raise UsageError(
-            f"a URL has no user, password or query: {_SERVERS}, and a token into FOLKMOOT_TLS_TOKEN"
+            f"a URL cannot contain a user, password or query: {_SERVERS}, and put any token in "
+            "FOLKMOOT_TLS_TOKEN"
         )
 
 

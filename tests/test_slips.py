@@ -33,7 +33,7 @@ SLIPS = [
     ("async with c: pass", "was entered before: open another one"),
     ("for change in c.states(): pass", "`async for item in items:`"),
     ("folkmoot.NodeConfig(node_id='1')", "node_id is '1': it must be a positive integer"),
-    ("folkmoot.open('memory://', name=5)", "ClientConfig.name is 5: text is needed"),
+    ("folkmoot.open('memory://', name=5)", "ClientConfig.name is 5: expected a string"),
     ("folkmoot.ClientConfig(sesion_timeout_s=3)", "write session_timeout_s="),
     ("folkmoot.NodeConfig(members=('a:1',))", "write folkmoot.Member(...) for each"),
     ("with c.lock('l'): pass", "`async with lock:`"),

@@ -107,7 +107,7 @@ def test_a_command_needs_servers(url: str) -> None:
     with pytest.raises(folkmoot.UsageError) as caught:
         addresses_of(url)
     said = str(caught.value)
-    assert said.startswith(f"{url!r} names no servers, and commands need some: write folkmoot://")
+    assert said.startswith(f"{url!r} is not a server URL: write folkmoot://")
     assert "`folkmoot up`" in said
     with pytest.raises(folkmoot.UsageError, match="write 'folkmoot://localhost:7400' for the serv"):
         addresses_of("localhost:7400")

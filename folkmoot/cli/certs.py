@@ -10,7 +10,6 @@ import click
 
 from folkmoot.cli.argument_types import NAME, Whole
 from folkmoot.cli.options import CliCommand, CliGroup, Options
-from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
     from types import ModuleType
@@ -100,12 +99,8 @@ def show(options: Options, path: Path) -> None:
 
 
 def _certificates() -> ModuleType:
-    try:
-        from folkmoot import certificates
-    except ImportError:
-        raise UsageError(
-            "this command requires the cryptography package: pip install 'folkmoot[certs]'"
-        ) from None
+    from folkmoot import certificates
+
     return certificates
 
 

@@ -118,7 +118,7 @@ def verify(options: Options, directory: Path) -> int:
     rows = _finding_rows(found)
     out = options.out
     if out.as_json:
-        out.show({**_summary(directory, found), "findings": rows})
+        out.show(_with_aliases({**_summary(directory, found), "findings": rows}))
     else:
         out.table(rows, FINDING_COLUMNS, right=["offset"], empty=f"{directory}: all of it verifies")
     return _exit_code(found)
@@ -322,7 +322,8 @@ def _show(options: Options, directory: Path, found: Examination) -> None:
     summary = _summary(directory, found)
     if out.as_json:
         findings = _finding_rows(found)
-        out.show({**summary, "segments": segments, "snapshot": files, "findings": findings})
+        details = {"segments": segments, "snapshot": files, "findings": findings}
+        out.show(_with_aliases({**summary, **details}))
         return
     for label, value in summary.items():
         out.field(label, value)
@@ -366,6 +367,12 @@ def _summary(directory: Path, found: Examination) -> dict[str, object]:
         "trimmable_bytes": sum(one.size_bytes for one in trimmable),
         "damage": sum(one.is_damage for one in found.findings),
     }
+
+
+def _with_aliases(document: dict[str, object]) -> dict[str, object]:
+    """Add the JSON field names that scripts written for an earlier release read."""
+    aliases = {"prefix": "snapshot", "prefix_bytes": "snapshot_bytes"}
+    return document | {old: document[new] for old, new in aliases.items() if new in document}
 
 
 def _end(segment: Segment) -> int:

@@ -35,26 +35,26 @@ class _Bounds:
     def __call__(self, instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
         where = f"{type(instance).__name__}.{attribute.name}"
         if isinstance(value, bool) or not isinstance(value, (int, float)):
-            raise ConfigError(f"{where} is {value!r}: a number is needed")
+            raise ConfigError(f"{where} is {value!r}: expected a number")
         if isinstance(value, float) and "float" not in str(attribute.type):
-            raise ConfigError(f"{where} is {value}: a whole number is needed")
+            raise ConfigError(f"{where} is {value}: expected a whole number")
         if not self.least <= value <= self.most:
             raise ConfigError(
-                f"{where} is {value}: it must lie between {self.least} and {self.most}"
+                f"{where} is {value}: it must be between {self.least} and {self.most}"
             )
 
 
 def _text(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
     if not isinstance(value, str):
         raise ConfigError(
-            f"{type(instance).__name__}.{attribute.name} is {value!r}: text is needed"
+            f"{type(instance).__name__}.{attribute.name} is {value!r}: expected a string"
         )
 
 
 def _flag(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
     if not isinstance(value, bool):
         raise ConfigError(
-            f"{type(instance).__name__}.{attribute.name} is {value!r}: True or False is needed"
+            f"{type(instance).__name__}.{attribute.name} is {value!r}: expected True or False"
         )
 
 
@@ -85,31 +85,29 @@ def _number(default: object, low: float, high: float) -> Any:
 @instead({})
 @attrs.frozen(kw_only=True)
 class RaftConfig:
-    """Consensus. Times are seconds on the server's monotonic clock."""
+    """Raft settings. Durations are in seconds on the server's monotonic clock."""
 
     heartbeat_s: float = _number(0.1, 0.001, 60)
-    """A leader speaks to each follower at least this often.
-
-    Idle cost is proportional to 1 / heartbeat.
-    """
+    """Maximum interval between the leader's messages to each follower. Idle load is inversely
+    proportional to it."""
     election_timeout_s: float = _number(0.5, 0.01, 600)
-    """T: a follower that hears no leader for a time drawn from [T, 2T) asks for (pre-)votes
-    (§3.4).
-    """
+    """A follower starts an election after a random time of one to two times this value without
+    contact with a leader."""
     clock_drift: float = _number(0.1, 0.0, 0.5)
-    """Largest assumed relative drift between two servers' clocks; shortens leases (§6.4.1)."""
+    """Maximum assumed relative drift between two servers' clocks. Leases are shortened to allow
+    for it."""
     append_bytes_max: int = _number(1 << 20, 1 << 10, _TRAVELS)
-    """Bytes of batches in one append message; a larger single batch travels alone."""
+    """Maximum size of an append message. A larger batch is sent alone."""
     window_batches: int = _number(256, 1, 1 << 16)
-    """Batches in flight per follower; then the leader waits for a reply."""
+    """Maximum unacknowledged batches per follower."""
     window_bytes: int = _number(8 << 20, 1 << 12, 2 * _TRAVELS)
-    """Bytes in flight per follower; then the leader waits for a reply."""
+    """Maximum unacknowledged bytes per follower."""
     uncommitted_bytes_max: int = _number(64 << 20, 1 << 16, 1 << 32)
-    """Bytes proposed and not yet committed; beyond it proposals are refused with Overloaded."""
+    """Maximum size of uncommitted proposals. Further proposals fail with `Overloaded`."""
     cache_bytes: int = _number(32 << 20, 1 << 12, 1 << 34)
-    """Bytes of recent batches kept in memory; older ones are read back from the log."""
+    """Size of the cache of recent batches. Older batches are read from disk."""
     pending_reads_max: int = _number(100_000, 1, 1 << 24)
-    """Reads waiting for a read index; beyond it reads are refused with Overloaded."""
+    """Maximum reads waiting for a read index. Further reads fail with `Overloaded`."""
 
     def __attrs_post_init__(self) -> None:
         if self.heartbeat_s * 2 > self.election_timeout_s:
@@ -123,57 +121,48 @@ class RaftConfig:
 @instead({})
 @attrs.frozen(kw_only=True)
 class StorageConfig:
-    """The log on disk."""
+    """Settings for the log, snapshots and compaction."""
 
     segment_bytes: int = _number(8 << 20, 1 << 12, 1 << 30)
-    """A segment is preallocated to this size, zero-filled, and sealed when the next batch does not
-    fit.
-    """
+    """Preallocated size of a log segment. A segment is sealed when the next batch does not fit."""
     batch_bytes_max: int = _number(8 << 20, 1 << 10, _TRAVELS)
-    """A leader's turn makes no larger batch (one entry may always stand alone)."""
+    """Maximum size of a log batch. A larger entry forms a batch alone."""
     compaction_log_bytes: int = _number(6 << 20, 1 << 10, 1 << 40)
-    """So much log is written behind the compaction index before the next compaction begins, but
-    never less than what the last one wrote of records (sessions, locks): how far it stays behind.
-    """
+    """Log growth that triggers a compaction. If the last compaction wrote more than this in
+    records (sessions, locks), that size is used instead."""
     compaction_dead_share: float = _number(0.4, 0.05, 0.95)
-    """A file of the snapshot is rewritten once this part of it is dead: less disk, more copying."""
+    """Fraction of obsolete data at which a snapshot file is rewritten. Lower values save disk
+    space but copy more."""
     compaction_duty: float = _number(0.1, 0.01, 1.0)
-    """The part of one core's time that a compaction takes, while it runs: more only where the log
-    grows faster than that.
-    """
+    """Fraction of one core that a compaction uses. It uses more only to keep up with the log."""
     compaction_bytes_per_s: int = _number(32 << 20, 1 << 10, 1 << 40)
-    """A compaction writes no faster, so that it does not compete with the log for the disk."""
+    """Write rate limit for compaction, which leaves disk bandwidth for the log."""
     log_keep_bytes: int = _number(32 << 20, 0, 1 << 40)
-    """Log that is kept although the snapshot speaks for it: a follower that was away briefly is
-    brought up to date from it.
-    """
+    """Amount of log retained after compaction, so that a follower can catch up without a
+    snapshot."""
     log_keep_bytes_max: int = _number(256 << 20, 0, 1 << 40)
-    """The same, while a follower that answers still needs it. Beyond it, it is sent the snapshot.
-    """
+    """Maximum log retained for a reachable follower that still needs it. A follower further
+    behind receives a snapshot."""
     transfer_bytes_per_s: int = _number(16 << 20, 1 << 10, 1 << 40)
-    """A server sends snapshots no faster, to all followers and into all backups together. The limit
-    is lifted for a follower without which nothing can be committed.
-    """
+    """Combined rate limit for sending snapshots and backups. It does not apply to a follower
+    that is needed for a quorum."""
     keyring: str = attrs.field(default="", validator=_text)
-    """The file with the keys that encrypt log, snapshots and backups, as `folkmoot keyring init`
-    makes it; the same keys on all members. Empty: nothing on the disk is encrypted.
-    """
+    """Keyring file from `folkmoot keyring init`, used to encrypt the log, snapshots and backups.
+    All members need the same keys. Empty disables encryption at rest."""
     fsync: bool = True
-    """False only for tests and measurements: an acknowledgement then survives no power cut."""
+    """Sync writes to disk before acknowledging them. Disable only for tests and benchmarks: a
+    power failure then loses acknowledged writes."""
     inline_sync_max_s: float = _number(0.002, 0.0, 0.1)
-    """Syncs are done in the loop itself while they have lately been faster than this and nothing
-    else waits.
-    """
+    """Syncs run directly on the event loop if recent syncs were faster than this and no other
+    work is waiting."""
     reserve_bytes: int = _number(128 << 20, 0, 1 << 40)
-    """While the leader's disk has less free than this, commands are refused with StorageFull,
-    except those that free something. At least 4 segments; 0: none, the disk may fill up, which
-    stops the server.
-    """
+    """Minimum free disk space on the leader. Below it, commands fail with `StorageFull` unless
+    they free space. Must be at least 4 segments, or 0 for no reserve. A full disk stops the
+    server."""
     memory_reserve_bytes: int = _number(0, 0, 1 << 40)
-    """The same for what the leader's process may still take of memory: a restart and a compaction
-    need some beside the state. 0: none, for an embedded node, whose host decides. `folkmoot server`
-    takes 256 MiB where nothing is given, or a quarter of what it may take at its start.
-    """
+    """Minimum memory available to the leader, reserved for restarts and compaction. Enforced
+    like `reserve_bytes`; 0 disables it. `folkmoot server` defaults to 256 MiB, or a quarter of
+    the memory available at startup if that is less."""
 
     @property
     def log_room_bytes(self) -> int:
@@ -199,87 +188,76 @@ class StorageConfig:
 @instead({})
 @attrs.frozen(kw_only=True)
 class LimitsConfig:
-    """Limits of one cluster: sizes, counts, and clients.
+    """Limits on sizes, counts and clients.
 
-    Those that are replicated decide what entries do. A cluster keeps to the ones that it began with
-    (core/snapshot/bootstrap.py).
+    Replicated limits affect the results of commands. They are fixed when the cluster is created.
     """
 
     frame_bytes_max: int = _number(1 << 20, 1 << 12, _TRAVELS)
-    """A client's frame; a larger one closes the connection."""
+    """Maximum size of a client frame. A larger frame closes the connection."""
     frame_operations_max: int = _number(1024, 1, 1 << 16)
-    """Commands or reads in one frame of a client; one with more closes the connection."""
+    """Maximum commands or reads in a client frame. Exceeding it closes the connection."""
     hello_bytes_max: int = _number(16 << 10, 2 << 10, 1 << 20)
-    """The first frame of a connection, before it has said who it is."""
+    """Maximum size of a connection's first frame."""
     hello_timeout_s: float = _number(5.0, 0.01, 600)
-    """A connection that has not said who it is by then is closed."""
+    """Time allowed for a new connection to identify itself before it is closed."""
     connections_max: int = _number(4096, 1, 1 << 20)
-    """Client connections per server, as far as there are file descriptors for them. A further one
-    takes the place of one without a session, then of one whose address has most; else it is refused
-    with Overloaded.
-    """
+    """Maximum client connections per server, if file descriptors allow. At the limit, a new
+    connection evicts one without a session, then one from the address with the most, or fails
+    with `Overloaded`."""
     send_buffer_bytes_max: int = _number(64 << 20, 1 << 25, 1 << 32)
-    """Unsent bytes per connection; beyond it the connection is closed. Answers and events wait
-    until there is room, so only what is sent unasked comes near it. The largest answer must fit.
-    """
+    """Maximum unsent bytes before a connection is closed. Responses and events wait for space,
+    so only unsolicited messages approach it. The largest response must fit."""
     unsent_bytes_max: int = _number(256 << 20, 1 << 20, 1 << 40)
-    """Unsent bytes of all client connections of a server that do not take what they are sent.
-
-    Beyond it the one that has not read for the longest is closed (its answers and events stay in
-    its session).
-    """
+    """Maximum unsent bytes across a server's stalled client connections. Above it, the
+    connection stalled longest is closed. Its session keeps its responses and events."""
     sessions_max: int = _number(100_000, 1, 1 << 24)
-    """Replicated. Open sessions. A further one takes the place of one that was never used, or is
-    answered with LimitExceeded. The last quarter is for addresses that have few.
-    """
+    """Replicated. Maximum open sessions. At the limit, a new session evicts one that was never
+    used, or fails with `LimitExceeded`. The last quarter is reserved for addresses with few
+    sessions."""
     session_window: int = _number(4096, 1, 1 << 20)
-    """Replicated. Commands of a session in flight, and cached results.
-
-    Refused with Overloaded beyond it.
-    """
+    """Replicated. Maximum in-flight commands and cached results per session. Further commands
+    fail with `Overloaded`."""
     session_window_bytes: int = _number(2 << 20, 1 << 12, 1 << 30)
-    """Bytes of a session's commands in flight: what others send stands behind them in the log.
-
-    A client that sends more is not read until some are answered. (One frame may always be.)
-    """
+    """Maximum bytes of in-flight commands per session, which limits how long one client delays
+    others. Above it, the server pauses reading from the client. One frame is always allowed."""
     session_result_bytes_max: int = _number(64 << 20, 1 << 12, 1 << 32)
-    """Replicated. Memory of a session's cached results; refused with Overloaded beyond it."""
+    """Replicated. Maximum memory for a session's cached results. Further commands fail with
+    `Overloaded`."""
     session_timeout_min_s: float = _number(0.1, 0.01, 3600)
     session_timeout_max_s: float = _number(3600.0, 0.1, 1e7)
-    """A session's timeout is brought between these two; the reply says what it is."""
+    """Bound on session timeouts. The server clamps a requested timeout to the minimum and
+    maximum, and returns the result to the client."""
     session_events_max: int = _number(65_536, 16, 1 << 24)
-    """Replicated. Unacknowledged events per session.
-
-    Beyond it its subscriptions are cut with a Resync. A session with so many grants unread ends.
-    """
+    """Replicated. Maximum unacknowledged events per session. Above it, subscriptions get a
+    `Resync`. A session with this many unread grants is ended."""
     session_event_bytes_max: int = _number(16 << 20, 1 << 12, 1 << 32)
-    """Replicated. The same in bytes of memory: an empty message takes 100, too."""
+    """Replicated. Like `session_events_max`, in bytes of memory. An empty message counts as 100
+    bytes."""
     kept_bytes_max: int = _number(1 << 28, 1 << 14, 1 << 40)
-    """Replicated. Memory of unacknowledged answers and events of all sessions. Beyond it each may
-    keep its share of that in answers and in events that can be dropped, and where grants alone take
-    a quarter, the sessions with most of them end. An event counts once for each session that it is
-    for, and a compaction takes as much again for a moment.
-    """
+    """Replicated. Maximum memory for unacknowledged results and events across all sessions.
+    Above it, each session is limited to its share of results and droppable events. If grants
+    alone use a quarter, the sessions with the most are ended. An event counts once per
+    recipient. Compaction briefly doubles this memory."""
     resources_max: int = _number(1_000_000, 1, 1 << 26)
-    """Replicated. Named resources; creating a further one is answered with LimitExceeded."""
+    """Replicated. Maximum named resources. Creating more fails with `LimitExceeded`."""
     name_bytes_max: int = _number(512, 1, 1 << 16)
-    """Replicated. A resource's name, encoded as UTF-8."""
+    """Replicated. Maximum size of a resource name in UTF-8."""
     key_bytes_max: int = _number(4096, 1, 1 << 20)
-    """Replicated. A key."""
+    """Replicated. Maximum size of a key."""
     value_bytes_max: int = _number(512 << 10, 1, _TRAVELS)
-    """Replicated. A value or message."""
+    """Replicated. Maximum size of a value or message."""
     pending_bytes_max: int = _number(64 << 20, 1 << 16, 1 << 32)
-    """Commands of a server's clients that wait for the log. Beyond it clients are not read; the
-    last quarter is for those who send little.
-    """
+    """Maximum bytes of commands waiting for the log on a server. Above it, the server pauses
+    reading from clients. The last quarter is reserved for low-volume clients."""
     pending_reads_per_client: int = _number(16_384, 2, 1 << 20)
-    """Reads of one connection that wait; refused with Overloaded beyond it."""
+    """Maximum pending reads per connection. Further reads fail with `Overloaded`."""
     pending_read_bytes_per_client: int = _number(8 << 20, 1 << 12, 1 << 32)
-    """The same in bytes. Clients keep to half of it. (One frame may always wait.)"""
+    """Maximum bytes of pending reads per connection. Clients use up to half. One frame is always
+    allowed."""
     pending_read_bytes_max: int = _number(64 << 20, 1 << 14, 1 << 40)
-    """Bytes of all reads that wait on a server. Beyond it a connection is closed: the one with the
-    most, of the address with the most.
-    """
+    """Maximum bytes of pending reads per server. Above it, the server closes the heaviest
+    connection from the heaviest address."""
 
     @property
     def read_bytes_max(self) -> int:
@@ -296,7 +274,8 @@ class LimitsConfig:
         if 2 * self.value_bytes_max > self.unsent_bytes_max:
             raise ConfigError(
                 f"unsent_bytes_max is {self.unsent_bytes_max}: it must be at least twice "
-                f"value_bytes_max ({self.value_bytes_max}), or who reads a value is sent away"
+                f"value_bytes_max ({self.value_bytes_max}), or reading a large value would "
+                "disconnect the client"
             )
         room = self.frame_bytes_max - 4096
         if self.value_bytes_max + self.key_bytes_max + self.name_bytes_max > room:
@@ -309,71 +288,68 @@ class LimitsConfig:
 @instead({})
 @attrs.frozen(kw_only=True)
 class Member:
-    """One member of the cluster: its stable id and where it listens."""
+    """A cluster member's id and addresses."""
 
     node_id: NodeId = attrs.field(converter=NodeId)
     peer_address: str
-    """host:port where the other members reach it."""
+    """The host:port that other members connect to."""
     client_address: str
-    """host:port where clients reach it."""
+    """The host:port that clients connect to."""
 
 
 @instead({})
 @attrs.frozen(kw_only=True)
 class AdminConfig:
-    """The admin port: the page, metrics, health and status over HTTP."""
+    """Settings for the HTTP admin port: web console, metrics, health checks and status."""
 
     listen: str = attrs.field(default="", validator=_text)
-    """Its address, host:port. Empty: there is none. With `tls.directory` it speaks HTTPS."""
+    """The host:port for the web console, metrics and health checks. Empty disables them. Uses
+    HTTPS if `tls.directory` is set."""
     anonymous_actions: bool = attrs.field(default=False, validator=_flag)
-    """True lets whoever reaches the page of a server without certificates break locks, end sessions
-    and move leadership. With certificates the access rules decide.
-    """
+    """Without TLS, allow anyone who can reach the web console to break locks, end sessions and
+    transfer leadership. With TLS, the access rules apply instead."""
 
 
 @instead({})
 @attrs.frozen(kw_only=True)
 class AuditConfig:
-    """The audit trail: who was refused, and what administrators have done."""
+    """Settings for the audit log of denied requests and administrative actions."""
 
     directory: str = attrs.field(default="", validator=_text)
-    """The folder for its files of JSON lines, one for each server. Empty: there is no trail."""
+    """Directory for the audit log, in JSON Lines format. Use one per server. Empty disables the
+    audit log."""
     bytes_max: int = _number(256 << 20, 1 << 16, 1 << 40)
-    """All its files together; beyond it the oldest lines go."""
+    """Maximum total size of the audit log. The oldest lines are deleted first."""
 
 
 @instead({})
 @attrs.frozen(kw_only=True)
 class JoinConfig:
-    """The cluster that takes a server in which has no data yet."""
+    """Settings for a new server that joins an existing cluster."""
 
     addresses: str = attrs.field(default="", validator=_text)
-    """Client addresses of its servers, host:port,host:port. Empty: the server joins no cluster, but
-    begins one. Once there is a data directory this is ignored, so it may stay where it is.
-    """
+    """Comma-separated client addresses of the cluster to join. If empty, the server creates a
+    cluster. It can stay set after the server has joined."""
     replaces: int = _number(0, 0, 1 << 62)
-    """The member whose place this server takes once it has caught up; 0: nobody's."""
+    """Id of the member that this server replaces after catching up, or 0 for none."""
     votes: bool = True
-    """False: it gets the log and serves reads, and has no vote."""
+    """If false, join as a learner, which replicates the log and serves reads but does not vote."""
 
 
 @instead({})
 @attrs.frozen(kw_only=True)
 class TlsConfig:
-    """Encryption, and who may connect."""
+    """TLS and authentication settings."""
 
     directory: str = attrs.field(default="", validator=_text)
-    """The folder with ca.crt, tls.crt and tls.key, as `folkmoot certs issue` makes it. Empty: plain
-    text, which a server speaks on loopback only.
-    """
+    """Directory with ca.crt, tls.crt and tls.key, from `folkmoot certs issue`. Empty means
+    plaintext, which servers allow only on loopback."""
     insecure: bool = attrs.field(default=False, validator=_flag)
-    """True lets a server without certificates listen beyond loopback: whoever reaches its ports may
-    then do everything. It warns at each start.
-    """
+    """Allow plaintext on non-loopback addresses. Anyone who can reach the ports has full access.
+    The server logs a warning at startup."""
     token: str = attrs.field(default="", converter=_stripped, validator=_token, repr=False)
-    """CLUSTER:SECRET, which a client presents instead of a certificate; its folder then needs only
-    ca.crt. It is never shown, and servers ignore it.
-    """
+    """Client token (CLUSTER:SECRET) to use instead of a certificate. The TLS directory then
+    needs only ca.crt. The token is never displayed, and servers ignore it."""
 
     def check_token(self) -> None:
         """Raise ConfigError for a token that would travel in plain text.
@@ -382,56 +358,49 @@ class TlsConfig:
         """
         if self.token and not self.directory:
             raise ConfigError(
-                "tls.token is set and tls.directory is not: a token is sent over TLS only. Name "
-                "the folder with the cluster's ca.crt, by tls=DIR or FOLKMOOT_TLS_DIRECTORY"
+                "tls.token is set and tls.directory is not: a token is sent over TLS only. Set "
+                "tls=DIR or FOLKMOOT_TLS_DIRECTORY to a directory with the cluster's ca.crt"
             )
 
 
 @instead({})
 @attrs.frozen(kw_only=True)
 class NodeConfig:
-    """One member."""
+    """The settings of one server."""
 
     node_id: NodeId = attrs.field(default=NodeId(1), converter=NodeId)
-    """Which of the members this is: a positive number, for ever the same."""
+    """This server's member id: a positive integer that never changes."""
     cluster: str = "default"
-    """The cluster's name, the same on each first member. A directory of another one is refused, but
-    where this is the default.
-    """
+    """Cluster name, the same on all initial members. Unless this is the default name, the server
+    rejects a data directory with a different one."""
     members: tuple[Member, ...] = ()
-    """The first members, the same list on each. Empty: an embedded cluster of this one node, which
-    `folkmoot server` does not run.
-
-    All of them must be up once for the cluster to begin. From then on the members are those that
-    the cluster has agreed on, and this list is ignored.
-    """
+    """Initial members, the same list on each. All must start once to form the cluster. After
+    that, the replicated membership replaces this list. With no members and no addresses, the
+    node is embedded and cannot be run by `folkmoot server`."""
     peer_address: str = ""
-    """host:port where the other members reach this one, if it is in no list of first members: it
-    joins a cluster, or begins one that is to grow.
-    """
+    """The host:port that other members connect to. Use it instead of `members` to join a cluster
+    or to create a single-member one."""
     client_address: str = ""
-    """host:port where clients reach it then."""
+    """The host:port that clients connect to. Set it together with `peer_address`."""
     join: JoinConfig = attrs.field(factory=JoinConfig)
     priority: int = _number(1, 0, 100)
-    """Leadership goes to a server with the highest priority, once it is up to date. One with 0
-    leads only where no other can.
-    """
+    """Leadership moves to the up-to-date server with the highest priority. A server with
+    priority 0 leads only if no other can."""
     zone: str = attrs.field(default="", validator=_text)
-    """Where the server is: a data centre, say. A lost one is replaced from its own zone first."""
+    """Failure domain, such as a data centre. Replacements are chosen from the same zone first."""
     replace_after_s: float = _number(0.0, 0.0, 1e7)
-    """A voter that the leader has not heard of for so long is replaced by a learner that is up to
-    date, if there is one. 0: never, an operator decides.
-    """
+    """Replace a voter that has been unreachable for this long with an up-to-date learner, if one
+    exists. 0 disables automatic replacement."""
     slow_operation_s: float = _number(0.25, 0.0, 3600)
-    """A write or read that takes this server longer is logged, with where its time went; one in
-    five seconds. 0: none is.
-    """
+    """Log operations slower than this with a timing breakdown, at most one every five seconds. 0
+    disables the log."""
     peer_listen: str = ""
-    """host:port to listen on for members; empty: this member's own peer_address."""
+    """The host:port to bind for members. Defaults to this member's `peer_address`."""
     client_listen: str = ""
-    """host:port to listen on for clients; empty: this member's own client_address."""
+    """The host:port to bind for clients. Defaults to this member's `client_address`."""
     data_dir: str | None = None
-    """None keeps everything in memory: gone when the process ends."""
+    """Directory for the log and snapshots. Required by `folkmoot server`. An embedded node
+    without one loses its data when the process exits."""
     raft: RaftConfig = attrs.field(factory=RaftConfig)
     storage: StorageConfig = attrs.field(factory=StorageConfig)
     admin: AdminConfig = attrs.field(factory=AdminConfig)
@@ -456,11 +425,14 @@ class NodeConfig:
             )
         if self.members and self.peer_address:
             raise ConfigError(
-                "members lists the first members of a new cluster, peer_address is for a server "
-                "that is in no such list: give one or the other"
+                "members (--member) and peer_address (--address) cannot both be set: use one or "
+                "the other"
             )
         if self.join.addresses and self.is_embedded:
-            raise ConfigError("join.addresses needs peer_address and client_address, too")
+            raise ConfigError(
+                "join.addresses needs peer_address and client_address: pass --address "
+                "HOST:PEER_PORT,HOST:CLIENT_PORT"
+            )
 
     @property
     def is_embedded(self) -> bool:
@@ -493,35 +465,32 @@ class NodeConfig:
 @instead({})
 @attrs.frozen(kw_only=True)
 class ClientConfig:
-    """A client's session and connection."""
+    """A client's session and connection settings."""
 
     session_timeout_s: float = _number(5.0, 0.01, 3600)
-    """The cluster ends the session after this long without a sign of life.
-
-    The client stops guarded code before that.
-    """
+    """The cluster expires the session after this long without a heartbeat. The client stops
+    guarded code before then."""
     drift_margin: float = _number(0.1, 0.0, 0.5)
-    """Part of the timeout that the local deadline lies before the cluster's, for clock drift and
-    scheduling.
-    """
+    """Fraction of the session timeout by which the client's deadline precedes the cluster's, to
+    allow for clock drift and scheduling delays."""
     name: str = attrs.field(default="", validator=_text)
-    """Shown in describe() and status; empty: host name, program and process id."""
+    """Client name shown by `describe()` and `status`. Defaults to the host name, program and
+    process id."""
     connect_timeout_s: float = _number(2.0, 0.01, 600)
-    """One attempt at one address."""
+    """Timeout for one connection attempt to one address."""
     reconnect_delay_s: float = _number(0.02, 0.0, 60)
     reconnect_delay_max_s: float = _number(1.0, 0.0, 600)
-    """Delay between rounds over all addresses.
-
-    Doubled from the first to the second, with full jitter.
-    """
+    """Bound on the delay between rounds of connection attempts. The delay doubles from the
+    minimum to the maximum, with full jitter."""
     prefer_leader: bool = True
-    """Go to the leader when another server leads, once it has shown that it takes this client."""
+    """Move to the leader once it has accepted a connection from this client."""
     frame_bytes: int = _number(256 << 10, 1 << 10, 1 << 26)
-    """Commands are gathered into frames of about this size."""
+    """Target size of a frame of batched commands."""
     window_bytes: int = _number(16 << 20, 1 << 12, 1 << 30)
-    """Bytes of commands in flight, where the servers allow as many; further ones wait here."""
+    """Maximum bytes of in-flight commands, subject to the server's limit. Further commands wait
+    in the client."""
     outbox_max: int = _number(65_536, 1, 1 << 24)
-    """Operations of this client that wait to be sent; a further one is refused with Overloaded."""
+    """Maximum operations waiting to be sent. Further operations fail with `Overloaded`."""
     limits: LimitsConfig = attrs.field(factory=LimitsConfig)
     tls: TlsConfig = attrs.field(factory=TlsConfig)
 
@@ -561,7 +530,7 @@ def with_told_limits(limits: LimitsConfig, told: Mapping[str, Any]) -> LimitsCon
     values = {name: told[name] for name in _TOLD if name in told}
     for name, value in values.items():
         if type(value) is not int or value < 1:
-            raise ConfigError(f"{name} is {value!r}: a number above 0 is needed")
+            raise ConfigError(f"{name} is {value!r}: expected a number above 0")
     if not values:
         return limits
     own = {field.name: getattr(limits, field.name) for field in attrs.fields(LimitsConfig)}

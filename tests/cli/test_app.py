@@ -133,7 +133,7 @@ def test_help_may_be_asked_for_as_a_command(words: str, capsys: pytest.CaptureFi
 def test_a_hint_does_not_recommend_what_has_just_failed(capsys: pytest.CaptureFixture[str]) -> None:
     assert app.run(["status", "--url", "folkmoot://127.0.0.1:1"]) == 69
     said = capsys.readouterr().err
-    assert "folkmoot up` starts a cluster here" in said
+    assert "folkmoot up` starts a local cluster" in said
     assert "folkmoot status`" not in said
 
 

@@ -73,7 +73,7 @@ def test_the_value_that_is_replaced_decides_in_a_map_of_many_kinds(
             "true or false under 'k', but 'no' has a different type: write true or false,",
         ),
         (True, "0", "pass --type json to store it anyway"),
-        (3, "0.5", "a whole number under 'k', and '0.5' .* write a whole number like 3; .* json"),
+        (3, "0.5", "a whole number under 'k', but '0.5' .* write a whole number like 3, .* json"),
         (3, "5s", "pass --type text to store it anyway"),
         (0.1, "abc", "write a number like 0.5"),
         (0.1, "1" + 400 * "0", "write a number like 0.5"),
@@ -94,7 +94,9 @@ def test_what_is_no_such_value_is_refused_with_what_to_write(
 
 
 def test_a_null_says_nothing_where_others_say_something() -> None:
-    with pytest.raises(UsageError, match="holds null or whole numbers, and 'x' is not"):
+    with pytest.raises(
+        UsageError, match="holds null or whole numbers, but 'x' has a different type"
+    ):
         like(1, 2).instead_of("k", pack(None)).parse(b"x", None)
 
 
@@ -140,12 +142,12 @@ def test_a_flag_that_is_switched_off_is_told_to_be_a_text() -> None:
 @pytest.mark.parametrize(
     ("samples", "typed", "there"),
     [
-        ((1, 2), "hello", "holds whole numbers, and 'hello'"),
-        ((1, 2), "2.5", "holds whole numbers, and '2.5'"),
-        ((True,), "1", "holds true or false, and '1'"),
-        (({"age": 1, "name": "a"},), "hello", "holds objects with the fields age, name, and"),
-        (({"age": 1, "name": "a"},), '{"age": 1}', "holds objects with the fields age, name, and"),
-        (([1],), "NaN", "holds lists, and 'NaN'"),
+        ((1, 2), "hello", "holds whole numbers, but 'hello'"),
+        ((1, 2), "2.5", "holds whole numbers, but '2.5'"),
+        ((True,), "1", "holds true or false, but '1'"),
+        (({"age": 1, "name": "a"},), "hello", "holds objects with the fields age, name, but"),
+        (({"age": 1, "name": "a"},), '{"age": 1}', "holds objects with the fields age, name, but"),
+        (([1],), "NaN", "holds lists, but 'NaN'"),
     ],
 )
 def test_what_programs_could_not_read_is_refused(samples: Any, typed: str, there: str) -> None:

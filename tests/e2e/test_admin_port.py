@@ -97,7 +97,11 @@ async def test_it_is_live_while_it_recovers(monkeypatch: pytest.MonkeyPatch) -> 
 
 async def test_addresses_that_will_not_do(node: folkmoot.Node) -> None:
     taken = node.admin_url.removeprefix("http://")
-    for address, why in {taken: "another admin", "0.0.0.0:0": "no cert", "7420": "no port"}.items():
+    for address, why in {
+        taken: "another admin",
+        "0.0.0.0:0": "TLS is not configured",
+        "7420": "no port",
+    }.items():
         with pytest.raises(folkmoot.ConfigError, match=why):
             await node_at(address).__aenter__()
 

@@ -146,7 +146,7 @@ def test_a_member_that_nobody_could_read_cannot_be_made() -> None:
     """Reproduces a directory that no server started on again: the log said priority 2.5."""
     with pytest.raises(ValueError, match=r"priority of a member is 2.5"):
         MemberInfo("a:1", "a:2", priority=2.5)  # type: ignore[arg-type]
-    with pytest.raises(ConfigError, match=r"NodeConfig.priority is 2.5: a whole number is needed"):
+    with pytest.raises(ConfigError, match=r"NodeConfig.priority is 2.5: expected a whole number"):
         NodeConfig(priority=2.5)  # type: ignore[arg-type]
 
 

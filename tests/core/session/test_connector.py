@@ -562,7 +562,9 @@ def test_a_client_ends_when_another_cluster_answers_everywhere() -> None:
         client.receive(FrameType.REFUSED, "other_cluster", "the client belongs to cluster 01")
     assert client.state_names[-1] == "closed"
     assert isinstance(call.error, OutcomeUnknown)
-    assert "another cluster answers at all of its addresses" in client.warnings[-1]
+    assert (
+        "a different cluster now answers at all of this client's addresses" in client.warnings[-1]
+    )
 
 
 def test_a_client_goes_on_where_its_cluster_goes_on_after_it_lost_its_majority() -> None:
