@@ -257,9 +257,7 @@ def _member(node_id: object, peer_address: Any, client_address: Any) -> Member:
         except ConfigError as error:
             raise ConfigError(f"member {node_id}: {error}") from None
         if port == 0:
-            raise ConfigError(
-                f"member {node_id}: address {address!r} needs a port that others know"
-            )
+            raise ConfigError(f"member {node_id}: address {address!r} needs a fixed port, not 0")
     return Member(node_id=NodeId(node_id), peer_address=peer_address, client_address=client_address)
 
 
@@ -293,7 +291,7 @@ def _optional(kind: object) -> bool:
     return isinstance(kind, types.UnionType) and type(None) in typing.get_args(kind)
 
 
-_NEEDED = {int: "a whole number", float: "a number", bool: "true or false", str: "a text"}
+_NEEDED = {int: "a whole number", float: "a number", bool: "true or false", str: "a string"}
 
 
 def _checked(setting: Setting, value: Any, origin: str) -> object:
@@ -305,7 +303,7 @@ def _checked(setting: Setting, value: Any, origin: str) -> object:
     fits = type(value) is kind or (kind is float and type(value) is int)
     if not fits and not (value is None and _optional(setting.kind)):
         shown = HIDDEN if setting.is_secret else repr(value)
-        raise ConfigError(f"{setting.path} is {shown}: {_NEEDED[kind]} is needed (from {origin})")
+        raise ConfigError(f"{setting.path} is {shown}: expected {_NEEDED[kind]} (from {origin})")
     if setting.field.validator is not None:
         try:
             setting.field.validator(object.__new__(setting.owner), setting.field, value)

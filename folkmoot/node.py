@@ -216,7 +216,7 @@ class Node:
 
     @property
     def progress(self) -> Progress | None:
-        """The progress of a state restore or snapshot transfer, if any, including during startup."""
+        """The progress of a state restore or snapshot transfer, including during startup."""
         return None if self._tasks is None else self.server.progress.present
 
     def status(self) -> dict[str, Any]:

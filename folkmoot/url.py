@@ -76,7 +76,7 @@ def configured_url(url: str | None, setting: str) -> str | None:
         place_of(url, said)
         if is_ambiguous(url):
             raise UsageError(
-                f"{said}: there is no such folder; write './{url}' to create one for a durable "
+                f"{said}: no such directory; write './{url}' to create one for a durable "
                 f"node, or '{SCHEME}{url}' for a cluster"
             )
     return url

@@ -116,7 +116,7 @@ def test_a_command_needs_servers(url: str) -> None:
 def test_a_directory_says_that_it_is_one(here: Path) -> None:
     for path in (here, "./data", "some/data", f"{here}/localhost:7400", ".", Path("localhost:1")):
         assert repr(folkmoot.open(path)) == f"<Cluster in {path}, suspended>"
-    with pytest.raises(folkmoot.UsageError, match=r"no such folder; write './data' .*://data"):
+    with pytest.raises(folkmoot.UsageError, match=r"no such directory; write './data' .*://data"):
         configured_url("data", "FOLKMOOT_URL")
     (here / "data").mkdir()
     assert configured_url("data", "FOLKMOOT_URL") == "data"

@@ -36,6 +36,7 @@ def test_what_is_there_is_shown(directory: Path, capsys: pytest.CaptureFixture[s
     assert found["damage"] == 0
     assert [one["sealed"] for one in found["segments"]][-1] is False
     assert found["segments"][-1]["last_index"] == found["log_last_index"]
+    assert (found["prefix"], found["prefix_bytes"]) == (found["snapshot"], found["snapshot_bytes"])
     state, *items = found["snapshot"]
     assert state["file"].endswith(".state")
     assert state["records"] >= 4
