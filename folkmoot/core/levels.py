@@ -16,6 +16,7 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
 
     program level   what it brought
     1               everything up to 0.3.0 (entries of 0.1.0: `EntryContext.is_first_release`)
+    2               machines may publish events of any kind; an entry may own over 65,536 items
 
 A machine may also gain a command, a parameter or a setting in the same version. So beside the
 levels the configuration lists the CALLS that all members have, each as a checksum. They change
@@ -32,8 +33,16 @@ from typing import Any
 from folkmoot.core.errors import ConfigError
 
 PROGRAM = ""
-PROGRAM_LEVEL = 1
+PROGRAM_LEVEL = 2
 """The highest that this program knows."""
+LEVEL_1_ITEMS_MAX = 1 << 16
+"""Items that one entry may own at level 1."""
+REPLACED = "folkmoot.replaced."
+"""A level named with this prefix records that a custom machine has a built-in type's name.
+
+It is stored with a cluster's first levels and never changes, so that neither machine is given the
+other's data. Only clusters of 0.1.0 and earlier have no levels yet.
+"""
 
 Levels = Mapping[str, int]
 Shapes = Mapping[str, Mapping[str, Sequence[Any]]]
@@ -57,11 +66,21 @@ def higher(present: Levels, known: Levels) -> dict[str, int]:
     return {**present, **raised}
 
 
+def replaced_types(levels: Levels) -> set[str]:
+    """Return the built-in type names that belong to custom machines."""
+    return {name.removeprefix(REPLACED) for name in levels if name.startswith(REPLACED)}
+
+
 def lacking(levels: Levels, known: Levels) -> str:
     """Say what of the levels in force a program does not know; empty if it knows all.
 
     A machine that it lacks altogether cannot do anything the old way: it may have been dropped.
     """
+    theirs, ours = replaced_types(levels), replaced_types(known)
+    if missing := theirs - ours:
+        return f"type {min(missing)!r} is a custom machine in the cluster, but not registered here"
+    if levels and (extra := ours - theirs):
+        return f"type {min(extra)!r} is built in, so the custom machine needs another type_name"
     for name, level in sorted(levels.items()):
         own = known.get(name, level if name else 0)
         if own < level:
@@ -74,7 +93,7 @@ def check_known(levels: Levels, known: Levels, where: str) -> None:
     """Raise ConfigError where this program would read data otherwise than the one that wrote it."""
     if lacks := lacking(levels, known):
         raise ConfigError(
-            f"{where}: {lacks}. It was written by a later release, or with later machines: "
+            f"{where}: {lacks}. It was written by a later release, or with other machines: "
             "use those"
         )
 

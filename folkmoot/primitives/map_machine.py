@@ -31,7 +31,11 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from itertools import islice, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
+import attrs
+
+from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
+from folkmoot.core.levels import LEVEL_1_ITEMS_MAX
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
@@ -42,12 +46,14 @@ from folkmoot.core.state.machine import (
     command,
     frees,
     needs,
+    needs_level,
     query,
 )
 from folkmoot.core.state.signature import (
     DURATION_MAX_MS,
     INDEX_MAX,
     Between,
+    Check,
     Count,
     Key,
     Milliseconds,
@@ -56,15 +62,26 @@ from folkmoot.core.state.signature import (
 from folkmoot.primitives._map_compaction import FOREVER, SETS, Expiry, living, owner_in, trimmed
 from folkmoot.primitives._subscriptions import MISSED, SubscribedMachine
 
+
+@attrs.frozen
+class _PerFrame(Count):
+    """At most `most` elements, or as many as fit into a frame if that is more."""
+
+    element_bytes: int
+
+    def under(self, limits: LimitsConfig) -> Check:
+        return Count(max(self.most, limits.frame_bytes_max // self.element_bytes)).under(limits)
+
+
 KEEP = -1
 """As a time to live: what the key has now."""
 ANY = -1
 """As a version that is asked for: no matter."""
 TimeToLive = Annotated[int, Between(KEEP, DURATION_MAX_MS)]
 """Milliseconds, FOREVER or KEEP."""
-Many = Annotated[dict[Key, Value], Count(10_000)]
+Many = Annotated[dict[Key, Value], _PerFrame(10_000, element_bytes=14)]
 """Keys and values of one entry: each is an event of its own for each session that watches."""
-Wanted = Annotated[list[str], Count(10_000)]
+Wanted = Annotated[list[str], _PerFrame(10_000, element_bytes=4)]
 """Keys that are looked up at once."""
 Version = Annotated[int, Between(ANY, INDEX_MAX)]
 """A version, 0 for a key that is absent, or ANY."""
@@ -95,6 +112,11 @@ class MapState(TypedDict):
     watchers: int
     watched_by: list[tuple[int, str, int]]
     """Of the first: session, client's name, number of filters."""
+
+
+def _item_count(values: Many, ttl: int = FOREVER) -> int:
+    """Return how many items a `set_many` entry owns: each value, and each TTL."""
+    return len(values) * (2 if ttl > 0 else 1)
 
 
 class MapMachine(SubscribedMachine):
@@ -246,6 +268,7 @@ class MapMachine(SubscribedMachine):
         return revision
 
     @command
+    @needs_level(lambda *args: 2 if _item_count(*args) > LEVEL_1_ITEMS_MAX else 1)
     def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:
         """Set all of these keys, in order. Returns the revision, which is one for all."""
         count = len(values)
@@ -259,8 +282,8 @@ class MapMachine(SubscribedMachine):
             )
         context.accept()  # also for none: it has no condition, so it refuses no transaction
         if count:
-            context.retain(2 * count if ttl > 0 else count)
-            context.worked(2 * count if ttl > 0 else count)
+            context.retain(_item_count(values, ttl))
+            context.worked(_item_count(values, ttl))
         for ordinal, (key, value) in enumerate(values.items()):
             if ttl != KEEP:
                 self._limit(context, key, ttl, count + ordinal)

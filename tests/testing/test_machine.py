@@ -160,8 +160,6 @@ class Careless(Shelf):
                 context.set_deadline(5, 7)
             case "kind":
                 context.publish(context.session, 5)
-            case "deleted":
-                context.publish(context.session, "deleted")
             case "deep":
                 return [[[[[[[1]]]]]]]
             case "large":
@@ -169,7 +167,7 @@ class Careless(Shelf):
         return None
 
 
-@pytest.mark.parametrize("what", ["deadline", "key", "kind", "deleted", "deep", "large"])
+@pytest.mark.parametrize("what", ["deadline", "key", "kind", "deep", "large"])
 async def test_what_breaks_a_resource_fails_here_as_well(what: str) -> None:
     with pytest.raises((TypeError, folkmoot.UsageError, BadAnswer)):
         MachineHarness(Careless).command(1, Careless.do, what)

@@ -16,12 +16,13 @@ nothing may pass here that was not judged, unless it will not reach a machine.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group
 from folkmoot.core.client_frames import DIRECTORY, encode_commands
 from folkmoot.core.errors import BadCommand
+from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.transport.codec import pack
 
@@ -42,11 +43,31 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     Where there are none this server need not check the frame again when it applies it.
     """
     found = doubts(group.decoded, state, members)
+    if level_of(state.levels, PROGRAM) < PROGRAM_LEVEL:
+        found |= _premature(group.decoded, state, found)
     if not found:
         group.is_checked = True
         return group
     instead = {at: _instead(group.decoded[at], error) for at, error in found.items() if error}
     return marked(group, instead) if instead else group
+
+
+def _premature(
+    operations: list[Any], state: Multiplexer, refused: Container[int]
+) -> dict[int, BadCommand]:
+    """Find the valid commands that need a higher feature level than the one in force."""
+    directory, found = state.directory, {}
+    for position, (reference, name, args, *_) in enumerate(operations):
+        if position in refused or reference == DIRECTORY:
+            continue
+        by_name = type(reference) is list
+        type_name = reference[1] if by_name else directory.resources[reference].type_name
+        needed = getattr(directory.types.commands[type_name][name].function, "folkmoot_level", None)
+        if needed and (level := needed(*args)) > level_of(state.levels, PROGRAM):
+            found[position] = BadCommand(
+                f"This call of {name!r} needs feature level {level}. Upgrade all members first."
+            )
+    return found
 
 
 def _instead(operation: list[Any], error: BadCommand) -> list[object]:

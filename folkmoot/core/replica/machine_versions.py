@@ -34,6 +34,7 @@ from folkmoot.core.levels import (
     forms,
     joined,
     level_of,
+    replaced_types,
 )
 from folkmoot.core.raft import Configuration
 from folkmoot.core.state.signature import Operation
@@ -114,10 +115,10 @@ class MemberTypes:
 
     def known_by_all(self, own: Levels) -> Levels:
         """Return what every member knows; nothing while one of them is away: it may come back with
-        an earlier version.
+        an earlier version. Nothing either while they disagree on which types are custom.
         """
         said = self._said_by_all()
-        if said is None:
+        if said is None or any(replaced_types(one.versions) != replaced_types(own) for one in said):
             return {}
         return {
             name: min([level, *(one.versions.get(name, 0) for one in said)])

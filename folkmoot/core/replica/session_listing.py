@@ -79,7 +79,7 @@ def _property(session: Session, sharing: int) -> dict[str, object]:
 
 
 def _counts(resource: Resource, session: int) -> dict[str, int]:
-    machine = resource.machine
+    machine = resource.hooks
     try:
         found = {**machine.owned_by(session), "watches": machine.watches_of(session)}
         some = islice(found.items(), _WORDS_MAX)

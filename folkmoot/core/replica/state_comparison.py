@@ -168,7 +168,7 @@ def _covers(window: Digests, resource_id: int) -> bool:
 
 def _is_large(resource: Resource) -> bool:
     try:
-        return (resource.machine.snapshot_bytes or 0) > STATE_BYTES_MAX
+        return (resource.hooks.snapshot_bytes or 0) > STATE_BYTES_MAX
     except Exception:  # noqa: BLE001 - as in `_digest`
         return True
 
@@ -177,7 +177,7 @@ def _digest(resource: Resource) -> bytes:
     if resource.fault is not None:
         return UNREAD  # of faults the members tell each other in the log
     try:
-        size_bytes = resource.machine.snapshot_bytes
+        size_bytes = resource.hooks.snapshot_bytes
         if size_bytes is None:
             return UNREAD
         is_large = size_bytes > STATE_BYTES_MAX

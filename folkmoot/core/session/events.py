@@ -22,6 +22,7 @@ from folkmoot.core.errors import (
     ResourceBroken,
     ResourceDeleted,
 )
+from folkmoot.core.event_kinds import UNESCAPED, ServerKinds
 from folkmoot.core.session.resources import Target, Targets
 from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import unpack
@@ -30,7 +31,7 @@ DELETED = "deleted"
 """The directory's last event about a resource; it has no payload."""
 BROKEN = "broken"
 """The last event about a resource whose machine has failed; the payload says how."""
-LAST_EVENTS = frozenset({DELETED, BROKEN})
+LAST_EVENTS = ServerKinds({DELETED, BROKEN})
 
 
 @attrs.frozen
@@ -86,7 +87,7 @@ class EventChain:
                     continue  # its last holder has let it go
                 if kind == DELETED and payload is None:
                     self._targets.deleted(resource_id, target)
-                new.append(Event(target, index, kind, payload))
+                new.append(Event(target, index, UNESCAPED.get(kind, kind), payload))
         return count, size_bytes
 
 

@@ -23,8 +23,9 @@ from folkmoot.core.audit import Audited
 from folkmoot.core.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError, UsageError
+from folkmoot.core.event_kinds import ESCAPED
 from folkmoot.core.fault_record import Fault, bounded
-from folkmoot.core.levels import Levels, level_of
+from folkmoot.core.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
@@ -65,10 +66,8 @@ read.
 """
 WORDS_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
-ITEMS_MAX = 1 << 16
-"""Items that one entry may own."""
-FIRST_ITEMS_MAX = 1 << 24
-"""The same in entries of 0.1.0, where it followed from the size of a frame."""
+ITEMS_MAX = 1 << 24
+"""Items that one entry may own: more than fit into the largest frame."""
 _NONE_MAY = 1 << 64
 """As `EntryContext.retained`: an index that no entry has."""
 
@@ -242,6 +241,11 @@ class EntryContext(ReadContext):
         resource = self.resource
         return max(resource.version, level_of(self.levels, resource.type_name))
 
+    @property
+    def _is_level_1(self) -> bool:
+        """Whether the restrictions apply that came after 0.1.0 and that level 2 lifts."""
+        return level_of(self.levels, PROGRAM) == 1 and not self.is_first_release
+
     def aside_max(self, *, is_going_on: bool = False) -> int:
         """Return ASIDE_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
         if self.is_first_release:
@@ -340,8 +344,12 @@ class EntryContext(ReadContext):
     ) -> None:
         """Publish one event to one or several sessions (see `Context.publish`)."""
         resource_id = self.resource.id
-        if not isinstance(kind, str) or (kind in OF_SERVERS and not self._speaks_itself):  # type: ignore[redundant-expr]
+        if not isinstance(kind, str):
             raise wrong_kind(kind)
+        if kind in OF_SERVERS and not self._speaks_itself:
+            if self._is_level_1:
+                raise wrong_kind(kind)
+            kind = ESCAPED[kind]
         index = self.effect = self.index
         if self.published != index:
             self._forget_entry()
@@ -533,7 +541,7 @@ class EntryContext(ReadContext):
         try:
             if self.known:
                 self.heed(resource, call_of(method, args))
-            answer = bool(getattr(resource.machine, method)(self.for_machine(), *args))
+            answer = bool(getattr(resource.hooks, method)(self.for_machine(), *args))
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(method, args), error)
         self.session, self.retained = before
@@ -550,7 +558,7 @@ class EntryContext(ReadContext):
             if self.known:
                 self.heed(resource, call_of(question, args))
             self.withhold()
-            found = getattr(resource.machine, question)
+            found = getattr(resource.hooks, question)
             return answer(found(*args) if callable(found) else found)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(question, args), error)
@@ -665,7 +673,7 @@ class EntryContext(ReadContext):
             raise UsageError("retain() twice in one entry")
         if not self.resource.by_entries:
             raise UsageError("retain() by a machine whose retention is STATE")
-        most = FIRST_ITEMS_MAX if self.is_first_release else ITEMS_MAX
+        most = LEVEL_1_ITEMS_MAX if self._is_level_1 else ITEMS_MAX
         if type(count) is not int or not 1 <= count <= most:
             raise UsageError(f"retain({count!r}): an entry owns 1 to {most} items, or says nothing")
         index = self.retained = self.index

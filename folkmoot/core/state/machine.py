@@ -42,19 +42,17 @@ Who drives it: `core/state/multiplexer.py`, on every server alike, one entry aft
 
 from __future__ import annotations
 
-import dis
 import enum
-import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import chain, pairwise
-from types import FunctionType
-from typing import Any, ClassVar, Protocol, Self, TypeVar
+from typing import Any, ClassVar, Protocol, Self, TypeVar, cast
 
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, SETTING, Levels
+from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, REPLACED, SETTING, Levels
+from folkmoot.core.state.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
 from folkmoot.core.state.policy import ACTIONS, ANYBODY, Action
 from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
 
@@ -157,7 +155,8 @@ class Context(QueryContext, Protocol):
         Sessions that are gone are passed over. All of it is encoded once. Where a session does not
         read, its events may be replaced by one "resync" (and `cut_subscriptions` is called, once
         the entry is done); `keep=True`, for grants, is never dropped: a session that cannot even
-        take those ends. The kinds "resync", "deleted" and "broken" are not a machine's.
+        take those ends. The kinds "resync", "deleted" and "broken" need feature level 2. Prefer
+        other names: a listener receives the server's own events under these too.
 
         After 200,000 events in one batch the rest is left out, unless it is kept: all sessions that
         have the resource open get "resync" instead.
@@ -272,6 +271,16 @@ def needs(action: Action) -> Callable[[F], F]:
     return mark
 
 
+def needs_level(level: Callable[..., int]) -> Callable[[F], F]:
+    """Mark a command that is refused until the feature level `level(*args)` is in force."""
+
+    def mark(function: F) -> F:
+        function.folkmoot_level = level  # type: ignore[attr-defined]
+        return function
+
+    return mark
+
+
 def operates(function: F) -> F:
     """Mark a command that takes something from others, as an operator does: it needs "admin"."""
     return needs("admin")(function)
@@ -349,6 +358,10 @@ class Machine:
     queries: Mapping[str, Operation] = {}
     settings: ClassVar[Mapping[str, Rule]] = {}
     """What `configuration` says, read once."""
+    folkmoot_settings: ClassVar[Mapping[str, Rule]] = settings
+    """The same, even if a subclass uses the name `settings` for something else."""
+    folkmoot_shadowed: ClassVar[Mapping[str, Any]] = {}
+    """The defaults of the hooks whose names the class uses for something else."""
     folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
     """How its commands and settings are called: each member that connects is told."""
     has_record: ClassVar[bool] = True
@@ -368,19 +381,25 @@ class Machine:
         cls.commands, cls.queries = commands, queries
         cls.folkmoot_actions = {
             name: getattr(operation.function, "folkmoot_action", usual)
-            for operations, usual in ((queries, "read"), (commands, cls.action))
+            for operations, usual in ((queries, "read"), (commands, _default_action(cls)))
             for name, operation in operations.items()
         }
-        cls.settings = {
-            name: rule_of(annotation).under(LimitsConfig())
-            for name, annotation in cls.configuration.items()
-        }
+        declared = cls.configuration.items() if hasattr(cls.configuration, "items") else ()
+        settings = {name: rule_of(hint).under(LimitsConfig()) for name, hint in declared}
+        if cls.settings is cls.folkmoot_settings:
+            cls.settings = settings
+        cls.folkmoot_settings = settings
         cls.folkmoot_shapes = {
             **{name: operation.shape() for name, operation in commands.items()},
-            **{SETTING + name: [1, str(rule)] for name, rule in cls.settings.items()},
+            **{SETTING + name: [1, str(rule)] for name, rule in settings.items()},
         }
-        cls.is_proven = vars(cls).get("is_proven", False)
-        cls.can_be_tried = vars(cls).get("can_be_tried", False)
+        for flag in ("is_proven", "can_be_tried"):
+            if flag not in vars(cls) and declares(cls, flag):
+                setattr(cls, flag, False)
+        cls.folkmoot_shadowed = shadowed_hooks(cls, Machine)
+        for name, default in cls.folkmoot_shadowed.items():
+            if isinstance(default, property) and getattr(cls, name) is default:
+                setattr(cls, name, ASSIGNABLE)
         by_entries = cls.retention is Retention.ENTRIES
         cls.has_record = not by_entries or cls.remainder is not Machine.remainder
 
@@ -391,9 +410,9 @@ class Machine:
         only to check what values mean together.
         """
         for name, value in config.items():
-            rule = self.settings.get(name)
+            rule = self.folkmoot_settings.get(name)
             if rule is None:
-                known = ", ".join(self.configuration) or "none"
+                known = ", ".join(self.folkmoot_settings) or "none"
                 raise ConfigError(f"a {self.type_name} has no setting {name!r}; it has {known}")
             wrong = rule.fault(value)
             if wrong is not None:
@@ -549,17 +568,20 @@ class Registry:
     """The machines by type name. Built-ins and users' own take the same road."""
 
     machines: Mapping[str, type[Machine]]
+    replaced: tuple[str, ...] = ()
+    """The built-in type names that custom machines have taken."""
 
     @property
     def levels(self) -> Levels:
         """What a program with these machines knows (core/levels.py)."""
         versions = {name: kind.type_version for name, kind in self.machines.items()}
-        return {PROGRAM: PROGRAM_LEVEL, **versions}
+        return {PROGRAM: PROGRAM_LEVEL, **versions, **{REPLACED + one: 2 for one in self.replaced}}
 
     @classmethod
     def of(cls, kinds: Iterable[type[Machine]]) -> Registry:
         """Check and register machine classes. Raises UsageError naming class and fault."""
         machines: dict[str, type[Machine]] = {}
+        replaced = []
         for kind in kinds:
             if type(kind.type_name) is not str or not kind.type_name:
                 raise UsageError(f"{kind.__name__} has no type_name")
@@ -567,27 +589,47 @@ class Registry:
                 raise UsageError(
                     f"{kind.__name__}.type_version is {kind.type_version!r}: it is an int, from 1"
                 )
-            if kind.type_name in machines:
-                other = machines[kind.type_name].__name__
-                raise UsageError(
-                    f"{kind.__name__} and {other} are both {kind.type_name!r}: give yours another "
-                    "type_name. If 0.1.0 has stored such resources, read docs/upgrading.md first"
-                )
-            _check_names(kind)
+            if other := machines.get(kind.type_name):
+                if not _may_replace(kind, other):
+                    raise UsageError(
+                        f"{kind.__name__} and {other.__name__} are both {kind.type_name!r}: "
+                        "give yours another type_name"
+                    )
+                replaced.append(kind.type_name)
+            check_hooks(kind)
             _check_retention(kind)
             _check_actions(kind)
             machines[kind.type_name] = kind
-        return cls(machines)
+        return cls(machines, tuple(replaced))
 
 
-_CALLED = ("session_ended", "on_deadline", "cut_subscriptions", "holds_grant", "idle", "trim")
-_SAVING = ("snapshot", "restore", "restore_item", "remainder", "restore_remainder")
-_NEW_NAMES = frozenset(
-    {"count_claims", "draft", "events_of", "hand_over", "has_claim", "held_up", "is_before"}
-    | {"keeps_open", "owned_by", "session_offered", "watches_of"}
-    | {"snapshot_bytes", "stays_until", "stored_bytes"}
-)
-"""Methods and properties that `Machine` did not have in 0.1.0: users' classes may have these."""
+def hooks_of(machine: Machine) -> Machine:
+    """Return the object on which to call a machine's optional hooks (core/state/hooks.py)."""
+    return cast("Machine", Unshadowed(machine)) if machine.folkmoot_shadowed else machine
+
+
+def declares(kind: type[Machine], flag: str) -> bool:
+    """Return whether a class sets a flag, rather than having an unrelated member of that name."""
+    value = getattr(kind, flag)
+    return isinstance(value, int) and bool(value)
+
+
+def _default_action(kind: type[Machine]) -> str:
+    """Return the nearest `action` among a class and its bases that names a right."""
+    return next(one for base in kind.__mro__ if (one := vars(base).get("action", "")) in ACTIONS)
+
+
+def _may_replace(kind: type[Machine], other: type[Machine]) -> bool:
+    """Return whether `kind` may have had its type name before the built-in `other` existed."""
+    return (
+        other.__module__.startswith("folkmoot.primitives.")
+        and not issubclass(kind, other)
+        and other.type_name not in _ORIGINAL_TYPES
+        and not other.type_name.startswith("folkmoot.")
+    )
+
+
+_ORIGINAL_TYPES = "map", "lock", "election", "counter", "topic"
 _NEEDED = {
     Retention.STATE: ("snapshot", "restore"),
     Retention.ENTRIES: ("snapshot", "restore_item"),
@@ -598,50 +640,15 @@ _FOREIGN = {
 }
 
 
-def _check_names(kind: type[Machine]) -> None:
-    """Raise UsageError where a class uses a name of `Machine` for something else.
-
-    Here the server does not start. Found out while entries are applied, it breaks the resource.
-    """
-    methods = [one for base in kind.__mro__ for one in vars(base).values()]
-    assigned = _NEW_NAMES.intersection(chain.from_iterable(map(_assigned_by, methods)))
-    for name in (*_CALLED, *_SAVING, *sorted(_NEW_NAMES)):
-        own, hook = inspect.getattr_static(kind, name), vars(Machine)[name]
-        if own is hook:
-            fault = "is assigned to" if name in assigned else ""
-        elif hasattr(own, "folkmoot_operation"):
-            fault = f"is a {own.folkmoot_operation}"
-        elif isinstance(hook, property):
-            fault = "is a method" if callable(own) else ""
-        else:
-            fault = "" if callable(getattr(kind, name)) else f"is {own!r}"
-        if fault:
-            what = "property" if isinstance(hook, property) else "method"
-            raise UsageError(
-                f"{kind.__name__}.{name} {fault}, but Machine has a {what} of that name which "
-                f"servers use: rename yours, or make it such a {what}"
-            )
-
-
-def _assigned_by(function: object) -> set[str]:
-    """Return the attributes that a method sets on `self`, if one of the new names may be such."""
-    if isinstance(function, FunctionType):
-        function = inspect.unwrap(function)
-    code = function.__code__ if isinstance(function, FunctionType) else None
-    if code is None or not code.co_argcount or _NEW_NAMES.isdisjoint(code.co_names):
-        return set()
-    itself, steps = code.co_varnames[0], pairwise(dis.get_instructions(code))
-    return {
-        store.argval
-        for load, store in steps
-        if store.opname == "STORE_ATTR"
-        # From 3.13 on one instruction may load two variables.
-        and (load.argval[-1] if type(load.argval) is tuple else load.argval) == itself
-    }
-
-
 def _check_actions(kind: type[Machine]) -> None:
     """Raise UsageError for an operation of which it is not known who may do it."""
+    action: object = kind.action
+    if isinstance(action, str | None) and action not in ACTIONS:  # it may be a misspelled right
+        loggers.server.warning(
+            "%s.action is %r, which is not one of the rights %s. Its commands need %r.",
+            *(kind.__name__, action, ", ".join(ACTIONS), _default_action(kind)),
+            extra={"folkmoot_event": "machine"},
+        )
     for name, action in kind.folkmoot_actions.items():
         if action not in ACTIONS:
             raise UsageError(

@@ -164,7 +164,7 @@ class Quotas:
 
 
 def _watches_of(resource: Resource, session_id: int) -> int:
-    machine = resource.machine
+    machine = resource.hooks
     waits = machine.owned_by(session_id)["waits"] if resource.type_name == "counter" else 0
     return int(machine.watches_of(session_id) + waits)
 
@@ -172,6 +172,6 @@ def _watches_of(resource: Resource, session_id: int) -> int:
 def stored_bytes(resource: Resource) -> int:
     """Return what a resource's machine says that it stores."""
     try:
-        return int(resource.machine.stored_bytes)
+        return int(resource.hooks.stored_bytes)
     except Exception:  # noqa: BLE001 - a user's machine must not stop the server here
         return 0

@@ -13,7 +13,14 @@ import attrs
 
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
 from folkmoot.core.fault_record import Fault
-from folkmoot.core.state.machine import Context, Machine, QueryContext, Retention
+from folkmoot.core.state.machine import (
+    Context,
+    Machine,
+    QueryContext,
+    Retention,
+    declares,
+    hooks_of,
+)
 from folkmoot.core.state.machine_faults import (
     BrokenMachine,
     FailingName,
@@ -68,6 +75,11 @@ class Resource:
         return self.machine.fault if isinstance(self.machine, BrokenMachine) else None
 
     @property
+    def hooks(self) -> Machine:
+        """The machine, for calls of its optional hooks."""
+        return hooks_of(self.machine)
+
+    @property
     def charged_to(self) -> tuple[str, ...]:
         """The identities for whose quotas its bytes count."""
         return (self.creator, *self.writers) if isinstance(self.creator, str) else self.writers
@@ -90,7 +102,7 @@ class Resource:
         self.by_entries = self.machine.retention is Retention.ENTRIES
         self.owned = NOTHING
         if self.by_entries:
-            self.owned = None if self.machine.is_proven else OwnedItems()
+            self.owned = None if declares(type(self.machine), "is_proven") else OwnedItems()
         self.touched = 0 if self.machine.has_record else UNTRACKED
 
     def call(self, context: Context, name: str, args: list[object]) -> object:

@@ -639,7 +639,7 @@ class Directory(PolicyCommands):
             try:
                 context.heed(resource, "idle()")
                 context.withhold()
-                machine = resource.machine  # one that has to stay goes with its next use
+                machine = resource.hooks  # one that has to stay goes with its next use
                 is_idle = machine.idle() and (
                     context.is_first_release or machine.stays_until <= context.index
                 )

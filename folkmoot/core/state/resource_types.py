@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError, text_of
-from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.core.state.machine import Machine, Registry, declares
 from folkmoot.core.state.resource import unknown
 from folkmoot.core.state.signature import Operation, Size
 from folkmoot.transport.codec import pack, unpack
@@ -92,7 +92,7 @@ class ResourceTypes:
     def can_be_tried(self, type_name: str) -> bool:
         """Whether a command of this type can be done together with others, if the type is known."""
         kind = self.machines.get(type_name)
-        return kind is None or kind.can_be_tried
+        return kind is None or declares(kind, "can_be_tried")
 
     def check_type(self, type_name: str, version: int) -> None:
         """Raise UnknownType for a type, or a version of it, that this server does not know."""
@@ -147,7 +147,9 @@ class ResourceTypes:
             text = f"configuration of a {type_name}: its machine raised {type(error).__name__}"
             if type(error) is KeyError:
                 missing = [
-                    name for name in self.machines[type_name].configuration if name not in config
+                    name
+                    for name in self.machines[type_name].folkmoot_settings
+                    if name not in config
                 ]
                 text += f"; these settings were not given: {', '.join(missing)}" if missing else ""
             raise BadCommand(text) from error

@@ -242,8 +242,8 @@ class Together:
         for position, (resource, function, name, args) in enumerate(commands):
             context.resource, trial.index = resource, context.index + 1 + position
             try:
-                events = _checked_events(events + resource.machine.count_claims())
-                events = _checked_events(events + resource.machine.events_of(name, args))
+                events = _checked_events(events + resource.hooks.count_claims())
+                events = _checked_events(events + resource.hooks.events_of(name, args))
                 function(resource.machine, trial, *args)
             except _Accepted:
                 continue
@@ -294,8 +294,8 @@ class Together:
                 return True  # all were, and one failed when it was done
             context.heed(resource, _call(name, position))
         if resource.name not in plan.tried:
-            plan.events = _checked_events(plan.events + resource.machine.count_claims())
-        plan.events = _checked_events(plan.events + resource.machine.events_of(name, args))
+            plan.events = _checked_events(plan.events + resource.hooks.count_claims())
+        plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
@@ -316,7 +316,7 @@ class Together:
                 if _refers_to(reference, resource)
             }
             machine = self._directory.types.new_machine(resource.type_name, resource.config)
-            if not resource.machine.draft(machine, [*commands.values()]):
+            if not resource.hooks.draft(machine, [*commands.values()]):
                 names = ", ".join(repr(name) for name, _ in [*commands.values()][:5])
                 raise BadCommand(
                     f"{resource.describe()} cannot do {names} in one transaction: give it one "

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError, PermissionDenied, UsageError
 from folkmoot.core.replica.status import ADMIN_OPERATIONS, action_of
-from folkmoot.core.state.machine import Machine, Registry, declared_action
+from folkmoot.core.state.machine import Machine, Registry, command, declared_action, needs
 from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.sessions import encode_open
@@ -166,7 +166,9 @@ def test_stored_bytes_follow_from_the_state(machine: type[Machine]) -> None:
 
 def test_an_operation_without_a_right_cannot_be_registered() -> None:
     class Vague(Scratch):
-        action = None  # type: ignore[assignment]
+        @command
+        @needs(None)
+        def add(self, context): ...
 
     with pytest.raises(UsageError, match=r"Vague\.add needs the right None"):
         Registry.of([Vague])

@@ -193,7 +193,7 @@ def test_a_machine_takes_no_configuration_unless_it_says_so() -> None:
         Base({"size": 1})
 
 
-def test_a_name_that_servers_use_is_not_for_something_else() -> None:
+def test_unrelated_members_are_not_taken_for_hooks() -> None:
     """Reproduces machines of 0.1.0 that broke when their log was applied, or lost its writes."""
 
     def init(self: Any, config: Mapping[str, Any]) -> None:
@@ -204,16 +204,21 @@ def test_a_name_that_servers_use_is_not_for_something_else() -> None:
 
     def draft(self: Any, context: Context) -> None: ...
 
-    for members, text in (
-        ({"__init__": init}, "Old.stored_bytes is assigned to"),
-        ({"_reset": init_by_variable}, "Old.owned_by is assigned to"),
-        ({"draft": command(draft)}, "Old.draft is a command"),
-        ({"restore": command(draft)}, "Old.restore is a command"),
-        ({"__init__": wraps(init)(lambda *args: None)}, "Old.stored_bytes is assigned to"),
-        ({"stays_until": lambda self: 0}, "Old.stays_until is a method"),
+    for members, name in (
+        ({"__init__": init}, "stored_bytes"),
+        ({"_reset": init_by_variable}, "owned_by"),
+        ({"draft": command(draft)}, "draft"),
+        ({"__init__": wraps(init)(lambda *args: None)}, "stored_bytes"),
+        ({"stays_until": lambda self: 0}, "stays_until"),
     ):
-        with pytest.raises(UsageError, match=text):
-            Registry.of([type("Old", (Base,), members)])
+        old = type("Child", (type("Old", (Base,), members),), {})
+        Registry.of([old])
+        assert list(old.folkmoot_shadowed) == [name]
+
+    drafting = type("Drafting", (Base,), {"draft": lambda self, empty, commands: True})
+    for name in ("restore", "draft"):
+        with pytest.raises(UsageError, match=f"Old.{name} hides a hook"):
+            Registry.of([type("Old", (drafting,), {name: command(draft)})])
 
     def harmless(self: Any, config: Any) -> None:
         self.stored_bytes = self.remainder = config.draft = 0
@@ -222,6 +227,7 @@ def test_a_name_that_servers_use_is_not_for_something_else() -> None:
         "Old", (Base,), {"__init__": harmless, "stored_bytes": 0, "actions": ("a", "b")}
     )
     Registry.of([kind])
+    assert not kind.folkmoot_shadowed
     assert kind.actions == ("a", "b")
 
 

@@ -1,0 +1,92 @@
+"""What feature level 2 permits again, and that level 1 behaves as it was released."""
+
+from types import SimpleNamespace
+
+import pytest
+
+import folkmoot
+from folkmoot import kit
+from folkmoot.core.state import machine
+
+pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
+
+MANY = {f"{n:x}": 0 for n in range(33_000)}
+"""With a TTL, these are more items than an entry may own at level 1."""
+
+
+class Announcer(kit.WatchedMachine):
+    type_name = "example.announcer"
+
+    @kit.command
+    def say(self, context, kind: str):
+        context.publish(context.session, kind)
+
+    @kit.query
+    def read(self, context):
+        return 0
+
+    def snapshot(self):
+        return 0
+
+    def restore(self, data):
+        pass
+
+
+@pytest.fixture
+def level_1(monkeypatch):
+    monkeypatch.setattr(machine, "PROGRAM_LEVEL", 1)
+    return monkeypatch
+
+
+async def test_machine_publishes_the_kinds_that_servers_use():
+    heard, kinds = [], ["deleted", "broken", "resync"]
+    listener = SimpleNamespace(
+        on_event=lambda *event: heard.append(event[1]), on_state=lambda *change: None
+    )
+    async with folkmoot.open("memory://", machines=[Announcer]) as cluster:
+        resource = cluster.resource(Announcer, "a")
+        resource.listen(listener)
+        for kind in [*kinds, "other"]:
+            await resource.command("say", kind)
+    assert heard[:3] == kinds
+
+
+async def test_only_a_real_deletion_ends_a_watch():
+    async with folkmoot.open("memory://", machines=[Announcer]) as cluster:
+        resource = cluster.resource(Announcer, "a")
+        changes = {"deleted": lambda payload, index: "custom"}
+        async with kit.Proxy(resource)._watch(Announcer.read, changes) as watch:
+            await resource.command("say", "deleted")
+            assert await anext(watch) == "custom"
+            await cluster.delete("a")
+            with pytest.raises(folkmoot.ResourceDeleted):
+                await anext(watch)
+
+
+async def test_level_1_replays_as_written_and_is_raised_before_the_first_command(level_1, tmp_path):
+    async with folkmoot.open(tmp_path, machines=[Announcer]) as cluster:
+        with pytest.raises(folkmoot.ResourceBroken):
+            await cluster.resource(Announcer, "old").command("say", "deleted")
+    level_1.undo()
+    async with folkmoot.open(tmp_path, machines=[Announcer]) as cluster:
+        await cluster.resource(Announcer, "new").command("say", "deleted")
+        assert [one.name for one in await cluster.resources() if one.broken] == ["old"]
+
+
+@pytest.mark.slow
+async def test_bulk_operations_are_bounded_by_the_frame(tmp_path):
+    async with folkmoot.open(tmp_path) as cluster:
+        await cluster.map("m").set_many(MANY, ttl=600)
+    async with folkmoot.open(tmp_path) as cluster:
+        assert await cluster.map("m").get_many(MANY) == MANY
+
+
+@pytest.mark.parametrize("exists", [False, True])
+async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists):
+    async with folkmoot.open("memory://") as cluster:
+        values = cluster.map("m")
+        if exists:
+            await values.set("k", 1)
+        with pytest.raises(folkmoot.BadCommand, match="feature level 2"):
+            await values.set_many(MANY, ttl=600)
+        assert await values.size() == exists
