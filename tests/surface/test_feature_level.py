@@ -1,11 +1,13 @@
 """What feature level 2 permits again, and that level 1 behaves as it was released."""
 
-from types import SimpleNamespace
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
 import folkmoot
 from folkmoot import kit
+from folkmoot.cli.processes import free_ports
 from folkmoot.core.state import machine
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
@@ -32,6 +34,17 @@ class Announcer(kit.WatchedMachine):
         pass
 
 
+@asynccontextmanager
+async def large_frames(directory):
+    peer, client = (f"127.0.0.1:{port}" for port in free_ports(2))
+    member = folkmoot.Member(node_id=1, peer_address=peer, client_address=client)
+    limits = folkmoot.LimitsConfig(frame_bytes_max=2 << 20)
+    config = folkmoot.NodeConfig(members=(member,), data_dir=str(directory), limits=limits)
+    async with folkmoot.Node(config), folkmoot.open(f"folkmoot://{client}") as cluster:
+        await cluster.wait_ready()
+        yield cluster
+
+
 @pytest.fixture
 def level_1(monkeypatch):
     monkeypatch.setattr(machine, "PROGRAM_LEVEL", 1)
@@ -40,7 +53,7 @@ def level_1(monkeypatch):
 
 async def test_machine_publishes_the_kinds_that_servers_use():
     heard, kinds = [], ["deleted", "broken", "resync"]
-    listener = SimpleNamespace(
+    listener = Mock(
         on_event=lambda *event: heard.append(event[1]), on_state=lambda *change: None
     )
     async with folkmoot.open("memory://", machines=[Announcer]) as cluster:
@@ -75,15 +88,15 @@ async def test_level_1_replays_as_written_and_is_raised_before_the_first_command
 
 @pytest.mark.slow
 async def test_bulk_operations_are_bounded_by_the_frame(tmp_path):
-    async with folkmoot.open(tmp_path) as cluster:
+    async with large_frames(tmp_path) as cluster:
         await cluster.map("m").set_many(MANY, ttl=600)
-    async with folkmoot.open(tmp_path) as cluster:
+    async with large_frames(tmp_path) as cluster:
         assert await cluster.map("m").get_many(MANY) == MANY
 
 
 @pytest.mark.parametrize("exists", [False, True])
-async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists):
-    async with folkmoot.open("memory://") as cluster:
+async def test_level_1_refuses_a_write_that_would_break_the_map(level_1, exists, tmp_path):
+    async with large_frames(tmp_path) as cluster:
         values = cluster.map("m")
         if exists:
             await values.set("k", 1)

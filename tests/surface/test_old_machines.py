@@ -105,10 +105,15 @@ def test_machine_keeps_the_name_of_a_later_primitive(name, tmp_path):
 
 
 def test_machine_cannot_take_over_an_existing_primitive(tmp_path):
-    add(tmp_path, Tally)
+    async def put():
+        async with folkmoot.open(tmp_path) as cluster:
+            await cluster.queue("q").put("job")
+            return await cluster.queue("q").size()
+
+    assert asyncio.run(put()) == 1
     with pytest.raises(folkmoot.ConfigError, match="'queue' is built in"):
         add(tmp_path, OwnQueue)
-    assert add(tmp_path, Tally) == 14
+    assert asyncio.run(put()) == 2
     with pytest.raises(folkmoot.UsageError, match="both 'lock'"):
         add("memory://", type("Old", (Tally,), {"type_name": "lock"}))
 

@@ -60,7 +60,7 @@ class Upkeep:
         self._members_due = -math.inf
         """When to see to them again."""
         self._is_waiting = True
-        """For the cluster to begin, or for a change of members to be committed."""
+        """For the cluster to begin, a change of members to be committed, or a sole member to start."""
         self._begun_with = replica.raft.last_index
         """The last entry that the log had at the start."""
 
@@ -168,7 +168,9 @@ class Upkeep:
         is_committed = present.index <= raft.commit_index
         if present.has_left(node_id) and is_committed and raft.role is not Role.LEADER:
             standing.has_left(present)
-        self._is_waiting = standing.founding is not None or not is_committed
+        # An embedded server is upgraded with its program, whose first command may need a new level.
+        is_starting = len(present.members) == 1 and replica.multiplexer.index <= self._begun_with
+        self._is_waiting = standing.founding is not None or not is_committed or is_starting
         # A leader is called at each heartbeat anyway, and no turn is to be due just beside that.
         timing, leads = replica.config.raft, raft.role is Role.LEADER
         self._members_due = now + (timing.heartbeat_s / 2 if leads else timing.election_timeout_s)

@@ -70,76 +70,103 @@ class QueryContext(Protocol):
     session: int
 
     def client_name(self, session: int) -> str:
-        """The name that the session's client gave itself; empty for a session that is gone."""
+        """Return a session's client name, or an empty string if the session has ended.
+
+        Args:
+            session: The session ID.
+        """
         ...
 
     def lives(self, session: int, request: int = 0) -> bool:
-        """Whether a session has not ended. Of one that has, `session_ended` may be called only in a
-        later batch: give it nothing meanwhile.
+        """Return whether a session is alive and still wants a request fulfilled.
 
-        With a `request` that waits: whether that is still to be fulfilled. If it is one of several
-        of which the client wants one (`Cluster.wait_any`), another may have been.
+        Check this before granting anything, because `session_ended()` can run in a later batch.
+
+        Args:
+            session: The session ID.
+            request: A waiting request, or 0. It is no longer wanted once another request of the
+                same `wait_any()` call has been fulfilled.
         """
         ...
 
 
 class Context(QueryContext, Protocol):
-    """The context of a command, a deadline, or the end of a session.
+    """The context of a command, a deadline or the end of a session.
 
-    `index`    the entry's index: strictly increasing over the life of the cluster; use it as
-               version, revision, token
-    `time`     log time in milliseconds: the only clock; never falls, stands still while there
-               is no leader
-    `session`  the session that issued the command (0 for a deadline, and for the end of one)
+    `index` is the entry's log index. It increases strictly over the cluster's lifetime, so it can
+    serve as a version or token.
+
+    `time` is log time in milliseconds, the only clock that a machine may use. It never decreases,
+    and pauses while there is no leader.
+
+    `session` is the session that issued the command, or 0 outside a command.
     """
 
     @property
     def version(self) -> int:
-        """The `type_version` of this machine that all members know, as of this entry.
+        """The machine's `type_version` that all members support as of this entry.
 
-        What an entry does may change with it, and only with it: `if context.version >= 2: ...`.
-        Until all members have the new version, and for entries that came before, it is the old one.
+        Gate every change in behaviour on it: `if context.version >= 2: ...`.
         """
         ...
 
     @property
     def epoch(self) -> int:
-        """How often the cluster was made anew, from a backup or by a recovery. Where it has risen,
-        commands may have been lost whose answers are known outside; `index` is beyond them all.
+        """The number of times that the cluster was restored or recovered.
+
+        After an increase, acknowledged commands may have been lost. `index` is beyond all of them.
         """
         ...
 
     def accept(self) -> None:
-        """Say that this command is not refused, and begins to change something.
+        """Declare that the command has passed validation and is about to change state.
 
-        Called once, behind the last CommandError that it may raise, and before anything changes.
-        So a command can be tried without being done, as in a transaction of several: one that only
-        reads, or whose condition does not hold, does not call it, and refuses the transaction.
+        Call it once, after the last possible `CommandError` and before the first change.
+        Transactions use it to try a command without applying it. A command that returns without
+        calling it aborts the transaction.
         """
         ...
 
     def worked(self, count: int) -> None:
-        """Say how many things this call has gone through, where they may be thousands: so what else
-        there is to do can wait for the next batch.
+        """Report expensive work, so that the server can defer other work to the next batch.
+
+        Args:
+            count: Number of items that this call processed.
         """
         ...
 
     def note(
         self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
     ) -> None:
-        """Take down for `folkmoot explain` what has just happened to a session here (0: to nobody),
-        in a word or two: "granted", "lost". It is no part of the state.
+        """Record an event for `folkmoot explain`. Notes are not part of the replicated state.
+
+        Args:
+            what: A word or two, such as `"granted"`.
+            session: The affected session, or 0.
+            token: The fencing token, if any.
+            waited_ms: How long the request waited, in milliseconds.
+            why: The reason for the event.
         """
         ...
 
     def is_overdue(self, session: int) -> bool:
-        """Whether a session's client may have died, or given it up: it has been silent for half of
-        its timeout, or it has lived through an election less than a timeout ago.
+        """Return whether a session's client may be dead.
+
+        This is true after half a session timeout of silence, and for one timeout after an election
+        that the session lived through.
+
+        Args:
+            session: The session ID.
         """
         ...
 
     def fulfilled(self, session: int, request: int) -> None:
-        """Say that a request is fulfilled that `lives` was asked about: others may not be then."""
+        """Mark a request as fulfilled, which cancels the others in its `wait_any()` call.
+
+        Args:
+            session: The session ID.
+            request: The request number that the client chose.
+        """
         ...
 
     def publish(
@@ -150,94 +177,125 @@ class Context(QueryContext, Protocol):
         *,
         keep: bool = False,
     ) -> None:
-        """Publish one event to one or several sessions, in the order given.
+        """Send an event to one or more sessions.
 
-        Sessions that are gone are passed over. All of it is encoded once. Where a session does not
-        read, its events may be replaced by one "resync" (and `cut_subscriptions` is called, once
-        the entry is done); `keep=True`, for grants, is never dropped: a session that cannot even
-        take those ends. The kinds "resync", "deleted" and "broken" need feature level 2. Prefer
-        other names: a listener receives the server's own events under these too.
+        If a session reads too slowly, a `"resync"` replaces its events and `cut_subscriptions()` is
+        called after the entry. Beyond 200,000 events in a batch, the rest are dropped and every
+        session that has the resource open gets `"resync"`.
 
-        After 200,000 events in one batch the rest is left out, unless it is kept: all sessions that
-        have the resource open get "resync" instead.
+        Args:
+            sessions: The recipients, in order. Ended sessions are skipped.
+            kind: The event's name. `"resync"`, `"deleted"` and `"broken"` are reserved.
+            payload: Plain data, encoded once for all recipients.
+            keep: Never drop the event, as needed for grants. A session that cannot accept it is
+                ended.
         """
         ...
 
     def set_deadline(self, key: str, time: int) -> None:
-        """Call `on_deadline(context, key)` once log time has reached `time` (ms).
+        """Schedule `on_deadline(context, key)`, replacing any deadline with that key.
 
-        A key has one deadline; the last one that was set holds. It is called before an entry, never
-        within one. Where thousands are due at once, some are called a few entries later, in order.
+        Deadlines fire in order, between entries. If thousands are due at once, some fire a few
+        entries later.
+
+        Args:
+            key: The deadline's key.
+            time: The log time, in milliseconds.
         """
         ...
 
     def clear_deadline(self, key: str) -> None:
-        """Forget the key's deadline; nothing happens where it has none."""
+        """Cancel a deadline, if it exists.
+
+        Args:
+            key: The deadline's key.
+        """
         ...
 
     def clear_deadlines(self) -> None:
-        """Forget all deadlines of this machine, at a small part of the price of one by one."""
+        """Cancel all of the machine's deadlines. Much faster than cancelling each one."""
         ...
 
     def retain(self, count: int = 1) -> None:
-        """Say that this command's entry owns items: the ordinals 0 to `count` - 1. Once at most.
+        """Declare that this entry owns items that must survive compaction.
 
-        Only in a command, and only of a machine whose retention is ENTRIES.
+        Call it at most once, only from a command, and only with `Retention.ENTRIES`.
+
+        Args:
+            count: Number of items. Their ordinals run from 0 to `count - 1`.
         """
         ...
 
     def restate(self, name: str, *args: object) -> None:
-        """Have this entry kept as another operation, once it has retained something.
+        """Retain this entry as a different command. Call it after `retain()`.
 
-        For what depends on more than the entry: one that adds 1 to what was there is kept as one
-        that sets the sum. `restore_item` and `trim` get this name and these arguments.
+        Use it when the effect depends on earlier state: retain an increment as a `set` of the sum.
+        `restore_item()` and `trim()` receive the replacement. Keep it about as small as the
+        original, because compaction estimates its memory and disk needs from the log's size.
 
-        They must not be much larger than the command's own: the memory and the disk that a
-        compaction needs are reckoned from the size of the log.
+        Args:
+            name: The command's name.
+            *args: The command's arguments.
         """
         ...
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
-        """Say that the item `ordinal` of the entry `index` is gone. Once per item.
+        """Declare that a retained item no longer exists.
 
-        Allowed wherever a machine is called with a context that is not a query's. An item that the
-        resource does not own breaks it.
+        Call it once per item. Superseding an item that the resource does not own breaks the
+        resource.
+
+        Args:
+            index: The log index of the entry that owns the item.
+            ordinal: The item's ordinal within that entry.
         """
         ...
 
     def supersede_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]] = ()) -> None:
-        """`supersede` the item 0 of each of these entries, and the `parts`: [(index, ordinal), ...]
-        with other ordinals.
+        """Supersede many items at once.
+
+        Args:
+            indexes: The entries whose item 0 is superseded.
+            parts: `(index, ordinal)` pairs for other items.
         """
         ...
 
 
 class RestoreContext(Protocol):
-    """The context of `restore_item`: the entry that owned the item, and deadlines to set.
-
-    `index`, `time` and `session` are those of the entry, as they were when it was applied.
-    """
+    """The context of `restore_item()`, with the original entry's `index`, `time` and `session`."""
 
     index: int
     time: int
     session: int
 
     def set_deadline(self, key: str, time: int) -> None:
-        """Set the deadline that goes with the item."""
+        """Restore the item's deadline.
+
+        Args:
+            key: The deadline's key.
+            time: The log time, in milliseconds.
+        """
         ...
 
 
 def command(function: F) -> F:
-    """Mark a method as a command: it goes through the log and may change the state."""
+    """Mark a method as a command, which is replicated through the log and may change state.
+
+    Args:
+        function: The method to mark.
+    """
     function.folkmoot_operation = "command"  # type: ignore[attr-defined]
     return function
 
 
 def frees(function: F) -> F:
-    """Mark a command that makes the state smaller, or gives something back.
+    """Mark a command that shrinks the state or releases something.
 
-    It is taken while others are refused with StorageFull, so it must not be able to grow the state:
-    what it takes is for nothing, if it is called again and again.
+    It is accepted while other commands fail with `StorageFull`, so it must never grow the state,
+    however often it is called.
+
+    Args:
+        function: The method to mark.
     """
     return frees_if(_always)(function)
 
@@ -259,9 +317,15 @@ def frees_if(condition: Callable[..., bool]) -> Callable[[F], F]:
 
 
 def needs(action: Action) -> Callable[[F], F]:
-    """Mark an operation with the right that a client needs for it (core/state/policy.py).
+    """Set the permission that an operation requires.
 
-    Without this a query needs "read", and a command the `action` of its class.
+    By default a query requires `"read"`, and a command requires its class's `action`.
+
+    Args:
+        action: The required permission.
+
+    Returns:
+        A method decorator.
     """
 
     def mark(function: F) -> F:
@@ -282,7 +346,11 @@ def needs_level(level: Callable[..., int]) -> Callable[[F], F]:
 
 
 def operates(function: F) -> F:
-    """Mark a command that takes something from others, as an operator does: it needs "admin"."""
+    """Mark an administrative command, such as an eviction. It requires `"admin"`.
+
+    Args:
+        function: The method to mark.
+    """
     return needs("admin")(function)
 
 
@@ -301,56 +369,49 @@ def declared_action(function: Callable[..., object]) -> str:
 
 
 def query(function: F) -> F:
-    """Mark a method as a query: it only reads."""
+    """Mark a method as a query, which must not change state.
+
+    Args:
+        function: The method to mark.
+    """
     function.folkmoot_operation = "query"  # type: ignore[attr-defined]
     return function
 
 
 class Retention(enum.Enum):
-    """The way in which a machine's state survives the compaction of the log."""
+    """How a machine's state survives log compaction."""
 
     STATE = "state"
-    """The state is small and not owed to single entries (a counter, a lock): `snapshot` and
-    `restore` carry all of it, whenever it changed. The default.
-    """
+    """`snapshot()` and `restore()` carry the whole state. The default, suited to small states."""
     ENTRIES = "entries"
-    """The state is a set of items, each owed to an entry (a map): the machine says which items an
-    entry owns and which it supersedes, and takes them back one by one with `restore_item`.
-    """
+    """The state is a set of items, each owned by a log entry and rebuilt by `restore_item()`."""
 
 
 class Machine:
-    """Base of every replicated state machine. One object is one resource on one server.
+    """Base class of replicated state machines. An instance is one resource on one server.
 
-    - Equal entries give equal state, answers and events on every server: nothing else may flow in.
-    - A machine that was restored goes on exactly as the old one would.
-    - A `CommandError` is raised before anything has changed.
+    - The same entries produce the same state, results and events on every server.
+    - A restored machine behaves exactly like the original.
+    - A command raises `CommandError` only before it has changed anything.
 
-    A machine with `retention = Retention.ENTRIES` says, in the command that makes an item,
-    `context.retain()`, and, wherever an item goes, `context.supersede(index)`. What an item needs
-    must follow from its own entry (name, arguments, index, log time, session) and from the fact
-    that it took effect.
+    With `Retention.ENTRIES`, call `context.retain()` when a command creates an item and
+    `context.supersede(index)` when one is removed. An item must be recoverable from its own entry:
+    the name, arguments, index, log time and session.
     """
 
     type_name: ClassVar[str] = ""
     type_version: ClassVar[int] = 1
     retention: ClassVar[Retention] = Retention.STATE
     is_proven: ClassVar[bool] = False
-    """ENTRIES only: whether its tests have shown, over random histories, that it supersedes nothing
-    but what it owns. Servers look up each item that any other machine supersedes. A class that is
-    derived from this one has to say it again.
+    """Skip the server's ownership check on superseded items (`ENTRIES` only). Set it only if
+    randomized tests show that the machine supersedes only its own items. Not inherited.
     """
     can_be_tried: ClassVar[bool] = False
-    """Whether each of its commands calls `context.accept()` before it changes anything, so that
-    several can be done in one entry, or none. A class that is derived from this one has to say it
-    again.
-    """
+    """Whether every command calls `context.accept()`, as transactions require. Not inherited."""
     configuration: ClassVar[Mapping[str, Any]] = {}
-    """The names that a configuration may have, each with the type of its value, as operations have
-    it: `{"burst": int}`, `{"burst": Annotated[int, Between(1, 100)]}`.
-    """
+    """The allowed settings and their types: `{"burst": Annotated[int, Between(1, 100)]}`."""
     action: ClassVar[Action] = "write"
-    """The right that its commands need, but for those that are marked by `needs`."""
+    """The permission that commands require, unless they are marked with `needs()`."""
     folkmoot_actions: ClassVar[Mapping[str, str]] = {}
     """The right that each operation needs, by name. Named so that no user's name collides."""
     commands: Mapping[str, Operation] = {}
@@ -404,10 +465,13 @@ class Machine:
         cls.has_record = not by_entries or cls.remainder is not Machine.remainder
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Make the empty state. `config` is plain data, fixed when the resource is created.
+        """Create the empty state.
 
-        Raises ConfigError unless it is as `configuration` says. A class that calls this first has
-        only to check what values mean together.
+        Args:
+            config: Plain data, fixed when the resource is created.
+
+        Raises:
+            ConfigError: `config` does not match `configuration`.
         """
         for name, value in config.items():
             rule = self.folkmoot_settings.get(name)
@@ -420,145 +484,231 @@ class Machine:
 
     @property
     def stored_bytes(self) -> int:
-        """About how much it stores, for quotas. It follows from the state, and costs nothing."""
+        """Return the approximate stored size, for quotas. Must be cheap and deterministic."""
         return 0
 
     @property
     def snapshot_bytes(self) -> int | None:
-        """About how large `snapshot` is, so that servers read only small ones to compare them.
+        """Return the approximate size of `snapshot()`. Must be cheap and deterministic.
 
-        It follows from the state, and costs nothing. None: it may be of any size, and is not read.
+        Servers compare only small snapshots with each other. `None` means unbounded, and excludes
+        the snapshot from the comparison.
         """
         return self.stored_bytes if self.retention is Retention.STATE else None
 
     def watches_of(self, session: int) -> int:
-        """Return how many filters a session has subscribed with, for quotas."""
+        """Return the number of a session's subscription filters, for quotas.
+
+        Args:
+            session: The session ID.
+        """
         return 0
 
     def owned_by(self, session: int) -> dict[str, int]:
-        """Count what goes with a session, for operators: {"seats": 2}. Changes nothing."""
+        """Return counts of what a session owns, such as `{"seats": 2}`. Must not change state.
+
+        Args:
+            session: The session ID.
+        """
         return {}
 
     def events_of(self, name: str, args: list[Any]) -> int:
-        """Return about how many events a command may be for watchers: a transaction has a bound."""
+        """Return an estimate of the events that a command publishes, for the transaction limit.
+
+        Args:
+            name: The command's name.
+            args: The command's arguments.
+        """
         return 0
 
     def count_claims(self) -> int:
-        """Return how many wait or hold here: a transaction may end them all, so they count too."""
+        """Return the number of holders and waiters, which count towards the transaction limit."""
         return 0
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy into an empty machine as much of the state as these commands, (name, arguments)
-        each, depend on. False: it cannot be done, and a transaction may have one of them only.
+        """Copy the state that a transaction's commands depend on into an empty machine.
 
-        They are done on that copy first, to see whether any is refused after those before it. So it
-        must refuse whatever this machine would, and share nothing with it that they change.
+        The commands run on the copy first. It must reject whatever this machine would reject, and
+        share no state that they modify.
+
+        Args:
+            empty: The machine to copy into.
+            commands: The commands, as `(name, arguments)` pairs.
+
+        Returns:
+            Whether a copy was made. If not, a transaction can contain only one of the commands.
         """
         return False
 
     def session_ended(self, context: Context, session: int) -> None:
-        """A session has ended, or has left this resource: drop all that it owned, and grant to the
-        next, in this entry. Where the session had thousands of resources open, or ended before its
-        timeout was over, this is called in a later batch.
+        """Release everything owned by a session that has ended or closed this resource.
+
+        This can run in a later batch if the session had thousands of resources open, or ended
+        before its timeout.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
         """
 
     def session_offered(self, context: Context, session: int) -> None:
-        """A session has offered what it holds: `hand_over` is to come, or else its end."""
+        """Prepare for a hand-over. Either `hand_over()` or the end of the session follows.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
+        """
 
     def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
-        """Give to another session what one holds here, which ends behind this: under new tokens,
-        and until that log time, if nobody asks for it there. What is not given away ends with it.
+        """Transfer a session's grants under new tokens. Anything left ends with the session.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
+            heir: The receiving session.
+            until: The log time at which grants that the receiver has not acquired are released.
         """
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """A deadline set under `key` is due."""
+        """Handle a deadline that is due.
+
+        Args:
+            context: The context of the current log entry.
+            key: The deadline's key.
+        """
 
     def cut_subscriptions(self, context: Context, session: int) -> bool:
-        """Drop what the session subscribed to, as it does not read; say whether there was any."""
+        """Remove the subscriptions of a session that is not reading its events.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
+
+        Returns:
+            Whether it had any.
+        """
         return False
 
     def keeps_open(self, context: Context, session: int) -> bool:
-        """Say whether there is something here that goes with the session: then the resource stays
-        open for it, also when its client uses it no more.
+        """Return whether the resource must stay open for a session that no longer uses it.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session ID.
         """
         return False
 
     def holds_grant(self, token: int) -> bool:
-        """Whether the grant with this token is held; else writes fenced with it are refused."""
+        """Return whether a grant is held. If not, writes fenced with it are rejected.
+
+        Args:
+            token: The grant's fencing token.
+        """
         return False
 
     def has_claim(self, session: int, request: int) -> bool:
-        """Whether a session's request waits here, or holds something. So deadlocks are found."""
+        """Return whether a request is waiting or holding. Used to detect deadlocks.
+
+        Args:
+            session: The session ID.
+            request: The request number that the client chose.
+        """
         return False
 
     def is_before(self, session: int, request: int, waiting: Sequence[tuple[int, int]]) -> bool:
-        """Whether such a claim holds something, or waits before one of these that wait."""
+        """Return whether a request holds something or is queued ahead of one in `waiting`.
+
+        Args:
+            session: The session ID.
+            request: The request number that the client chose.
+            waiting: The waiting requests, as `(session, request)` pairs.
+        """
         return False
 
     def held_up(
         self, waiting: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]
     ) -> Collection[tuple[int, int]]:
-        """Return which of the requests that wait here will not be granted while these others stay,
-        whether they hold something or wait themselves, and all the rest go sooner or later. Each is
-        a session and its request.
+        """Return the waiting requests that cannot be granted while `others` remain.
+
+        Args:
+            waiting: The waiting requests, as `(session, request)` pairs.
+            others: The holders and waiters assumed to remain. All the rest eventually leave.
         """
         return ()
 
     @property
     def stays_until(self) -> int:
-        """The index up to which it is not removed, though it is idle: fencing tokens may run ahead
-        of the log, and those of a new machine begin with its index. Also for settings that a new
-        one might lack. Nor is it deleted before, if that index is near.
+        """Return the log index until which the resource is kept, even if it is idle.
+
+        Use it when fencing tokens run ahead of the log, or to preserve settings. Explicit deletion
+        also waits for this index if it is near.
         """
         return 0
 
     def idle(self) -> bool:
-        """Whether an empty new machine would do as well: it is removed once no session has it open.
+        """Return whether the machine is equivalent to a new one and owns no items.
 
-        A machine that is idle owns no items.
+        An idle resource is removed once no session has it open.
         """
         return False
 
     def snapshot(self) -> Any:
-        """The whole state as plain data, in an order that depends on nothing but the state.
+        """Return the whole state as plain data, in a deterministic order.
 
-        For `restore` (STATE), and to compare servers with one another (both retentions): it names
-        the owner of each item, too.
+        It feeds `restore()` with `STATE`, and comparisons between servers with either retention.
+        Include the entry that owns each item.
         """
         raise NotImplementedError(f"{type(self).__name__}.snapshot")
 
     def restore(self, data: Any) -> None:
-        """STATE only. Take the state that `snapshot` gave. Called once, on a new machine.
+        """Load a snapshot into a new machine (`STATE` only). The server restores deadlines.
 
-        Publishes nothing. The deadlines are restored by who calls this.
+        Args:
+            data: The result of `snapshot()`.
         """
         raise NotImplementedError(f"{type(self).__name__}.restore")
 
     def remainder(self) -> Any:
-        """ENTRIES only: what of the state is not owed to entries, as plain data. It is small."""
+        """Return the small part of the state that no entry owns, as plain data (`ENTRIES` only)."""
         return None
 
     def restore_remainder(self, data: Any) -> None:
-        """ENTRIES only. Take what `remainder` gave: once, on a new machine, before the items."""
+        """Load the remainder into a new machine, before any items (`ENTRIES` only).
+
+        Args:
+            data: The result of `remainder()`.
+        """
         raise NotImplementedError(f"{type(self).__name__}.restore_remainder")
 
     def restore_item(
         self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
     ) -> None:
-        """ENTRIES only. Take back what the entry `name(*args)` still owns: items `ordinals`.
+        """Rebuild the live items of one entry (`ENTRIES` only).
 
-        Called in order of index, on a machine without any other items. The entry took effect, so no
-        condition is looked at; it publishes and answers nothing. What the entry owned besides is
-        superseded, and `args` may be what `trim` made of them.
+        Calls arrive in log order. The entry already took effect, so check no conditions and publish
+        no events.
+
+        Args:
+            context: The context of the original entry.
+            name: The command's name.
+            args: The command's arguments, possibly reduced by `trim()`.
+            ordinals: The ordinals of the entry's live items.
         """
         raise NotImplementedError(f"{type(self).__name__}.restore_item")
 
     @classmethod
     def trim(cls, name: str, args: list[Any], ordinals: Sequence[int]) -> tuple[str, list[Any]]:
-        """ENTRIES only: leave out of an entry what its items `ordinals` do not need.
+        """Reduce an entry to what its live items need (`ENTRIES` only).
 
-        Pure, and called from another thread. The result is only ever given to `restore_item`, and
-        to `trim` again when still fewer of its items live; ordinals keep their numbers.
+        It runs in another thread and must be pure. Items keep their ordinals.
+
+        Args:
+            name: The command's name.
+            args: The command's arguments.
+            ordinals: The ordinals of the entry's live items.
+
+        Returns:
+            The name and arguments to pass to `restore_item()` or to a later `trim()`.
         """
         return name, args
 

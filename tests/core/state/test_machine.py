@@ -274,7 +274,7 @@ def test_the_registry_names_what_is_wrong_with_a_class() -> None:
 
     called = ["session_ended", "on_deadline", "cut_subscriptions", "holds_grant", "idle", "trim"]
     for method in called:
-        with pytest.raises(UsageError, match=f"Silent.{method} is None"):
+        with pytest.raises(UsageError, match=f"Silent.{method} hides a hook"):
             Registry.of([type("Silent", (Base,), {method: None})])
 
     for kinds, text in (
