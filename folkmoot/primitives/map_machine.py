@@ -31,9 +31,6 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from itertools import islice, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
-import attrs
-
-from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.levels import LEVEL_1_ITEMS_MAX
 from folkmoot.core.sorted_keys import SortedKeys
@@ -53,7 +50,6 @@ from folkmoot.core.state.signature import (
     DURATION_MAX_MS,
     INDEX_MAX,
     Between,
-    Check,
     Count,
     Key,
     Milliseconds,
@@ -62,27 +58,16 @@ from folkmoot.core.state.signature import (
 from folkmoot.primitives._map_compaction import FOREVER, SETS, Expiry, living, owner_in, trimmed
 from folkmoot.primitives._subscriptions import MISSED, SubscribedMachine
 
-
-@attrs.frozen
-class _PerFrame(Count):
-    """At most `most` elements, or as many as fit into a frame if that is more."""
-
-    element_bytes: int
-
-    def under(self, limits: LimitsConfig) -> Check:
-        return Count(max(self.most, limits.frame_bytes_max // self.element_bytes)).under(limits)
-
-
 KEEP = -1
 """As a time to live: what the key has now."""
 ANY = -1
 """As a version that is asked for: no matter."""
 TimeToLive = Annotated[int, Between(KEEP, DURATION_MAX_MS)]
 """Milliseconds, FOREVER or KEEP."""
-Many = Annotated[dict[Key, Value], _PerFrame(10_000, element_bytes=14)]
-"""Keys and values of one entry: each is an event of its own for each session that watches."""
-Wanted = Annotated[list[str], _PerFrame(10_000, element_bytes=4)]
-"""Keys that are looked up at once."""
+Many = Annotated[dict[Key, Value], Count(1 << 19)]
+"""Keys and values of one entry: as many as the largest frame can carry."""
+Wanted = Annotated[list[str], Count(1 << 18)]
+"""Keys that are looked up at once: as many as a frame of the default size can carry."""
 Version = Annotated[int, Between(ANY, INDEX_MAX)]
 """A version, 0 for a key that is absent, or ANY."""
 NOBODY, MINE = 0, -1

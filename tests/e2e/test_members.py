@@ -21,6 +21,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.errors import GrantLost, OutcomeUnknown
+from folkmoot.core.levels import PROGRAM_LEVEL
 from tests.e2e.machines import Machines
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
@@ -181,7 +182,7 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(work.count)
             for number in (1, 2, 3):
-                assert await machines.levels() == {}, (
+                assert await machines.levels() == {"": PROGRAM_LEVEL}, (
                     "one of them cannot read what would be written"
                 )
                 with step(work, f"upgrade of {number}", gaps):

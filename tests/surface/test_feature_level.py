@@ -53,9 +53,7 @@ def level_1(monkeypatch):
 
 async def test_machine_publishes_the_kinds_that_servers_use():
     heard, kinds = [], ["deleted", "broken", "resync"]
-    listener = Mock(
-        on_event=lambda *event: heard.append(event[1]), on_state=lambda *change: None
-    )
+    listener = Mock(on_event=lambda *event: heard.append(event[1]), on_state=lambda *change: None)
     async with folkmoot.open("memory://", machines=[Announcer]) as cluster:
         resource = cluster.resource(Announcer, "a")
         resource.listen(listener)

@@ -60,7 +60,7 @@ class Upkeep:
         self._members_due = -math.inf
         """When to see to them again."""
         self._is_waiting = True
-        """For the cluster to begin, a change of members to be committed, or a sole member to start."""
+        """For the cluster to begin, a membership change to commit, or a sole member to start."""
         self._begun_with = replica.raft.last_index
         """The last entry that the log had at the start."""
 

@@ -185,7 +185,8 @@ class Context(QueryContext, Protocol):
 
         Args:
             sessions: The recipients, in order. Ended sessions are skipped.
-            kind: The event's name. `"resync"`, `"deleted"` and `"broken"` are reserved.
+            kind: The event's name. `"resync"`, `"deleted"` and `"broken"` need feature level 2.
+                Prefer other names: listeners also receive the server's events under these.
             payload: Plain data, encoded once for all recipients.
             keep: Never drop the event, as needed for grants. A session that cannot accept it is
                 ended.

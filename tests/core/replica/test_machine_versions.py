@@ -9,7 +9,7 @@ import pytest
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import BadCommand
-from folkmoot.core.levels import calls_of
+from folkmoot.core.levels import PROGRAM_LEVEL, calls_of
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.admission import admitted, doubts
@@ -216,7 +216,7 @@ def test_a_machine_that_was_never_used_is_dropped_whatever_its_version() -> None
         for node_id in (1, 2, 3):
             _start_with(world, node_id, registry)
             world.run(3.0)
-    assert world.leader.replica.raft.configuration.levels == {"sum": 2}
+    assert world.leader.replica.raft.configuration.levels == {"": PROGRAM_LEVEL, "sum": 2}
     newcomer = world.join()
     world.until(lambda: newcomer.node_id in world.leader.replica.raft.configuration.voters)
 
