@@ -54,6 +54,8 @@ plugins:
             show_symbol_type_toc: true
             signature_crossrefs: true
 
+not_in_nav: examples/*
+
 validation:
   links: { absolute_links: warn, anchors: warn, not_found: warn, unrecognized_links: warn }
 
@@ -62,7 +64,7 @@ nav:
   - Start:
       - getting-started.md
       - concepts.md
-      - Examples: examples/index.md
+  - Examples: examples/index.md
   - Guides:
       - timeouts.md
       - fencing.md
