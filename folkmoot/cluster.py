@@ -184,7 +184,7 @@ class Cluster:
             UsageError: The cluster was already started.
         """
         if self._background is not None:
-            raise UsageError(f"{self!r} was entered before: open another one")
+            raise UsageError(f"{self!r} was already started: call folkmoot.open() for a new one")
         self._background = BackgroundTask(self._run)
         self._leaving = Waiter()
         await self._background.start()
@@ -597,7 +597,9 @@ class Cluster:
         from folkmoot.occurrences import Cron, Every
 
         if cron is not None and every is not None:
-            raise UsageError(f"schedule({name!r}, {cron!r}, every={every!r}): give one of the two")
+            raise UsageError(
+                f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
+            )
         occurrences = Every(every) if every is not None else cron and Cron(cron, timezone)
         return Schedule(self._client.resource(name, "schedule"), occurrences or None)
 
@@ -746,7 +748,9 @@ class Cluster:
 
         def decorate(function: Callable[P, Awaitable[Any]]) -> Callable[P, Awaitable[Any]]:
             if not iscoroutinefunction(function):
-                raise UsageError(f"exclusive({name!r}) is for `async def`; threads: folkmoot.sync")
+                raise UsageError(
+                    f"exclusive({name!r}) needs `async def`; in threads, use folkmoot.sync"
+                )
 
             @wraps(function)
             async def call(*args: P.args, **options: P.kwargs) -> Any:
@@ -782,7 +786,9 @@ class Cluster:
             UsageError: `machine` is not a state machine class.
         """
         if not hasattr(machine, "type_name"):
-            raise UsageError(f"resource({machine!r}, ...): give the class of its machine first")
+            raise UsageError(
+                f"resource({machine!r}, ...): the first argument must be a Machine class"
+            )
         found = self._client.resource(name, machine.type_name, machine.type_version, config)
         found.machine = machine
         return found

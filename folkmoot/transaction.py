@@ -61,7 +61,7 @@ class Outcome(Generic[R]):
         if self._error is not None:
             raise self._error
         if self._found is None:
-            raise UsageError(f"{self!r} was not done (yet): look behind the `async with`")
+            raise UsageError(f"{self!r} is not committed: read its value after the block succeeds")
         return self._found[0]
 
     def __repr__(self) -> str:
@@ -143,7 +143,9 @@ class Transaction:
         if getattr(owner, "_client", self._client) is not self._client:
             raise UsageError(f"do({operation!r}): this belongs to another cluster object")
         if options and options.get("timeout") is not None:
-            raise UsageError("do(..., timeout=): give it to all: cluster.transaction(timeout=...)")
+            raise UsageError(
+                "do(..., timeout=): set it on the transaction: cluster.transaction(timeout=...)"
+            )
         if isinstance(owner, Grant) and operation == owner.release:
             return self._add((Outcome(method, args), release_together, (owner,), {}))
         given = tuple(map(_as_it_is_now, args))
@@ -167,13 +169,13 @@ class Transaction:
 
     def _add(self, step: _Step) -> Outcome[Any]:
         if self._is_over:
-            raise UsageError("this transaction is over: make a new one")
+            raise UsageError("this transaction has ended: create a new one")
         self._steps.append(step)
         return step[0]
 
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:
-            raise UsageError("this transaction was entered before: make a new one")
+            raise UsageError("this transaction was already entered: create a new one")
         return self
 
     async def __aexit__(
@@ -194,14 +196,20 @@ class Transaction:
                 for outcome, operation, args, options in self._steps:
                     rest = operation(*args, **options)
                     if type(rest) is not types.CoroutineType:
-                        raise UsageError(f"{outcome!r} is nothing to await: do it outside")
+                        raise UsageError(
+                            f"{outcome!r} is not a write: call it outside the transaction"
+                        )
                     begun.append((outcome, rest))
                     try:
                         rest.send(None)  # up to where it waits for the answer to its command
                     except StopIteration:
-                        raise UsageError(f"{outcome!r} asks the cluster nothing") from None
+                        raise UsageError(
+                            f"{outcome!r} sends no command: call it outside the transaction"
+                        ) from None
                     if len(together.calls) != len(begun):
-                        raise UsageError(f"{outcome!r} is no single command: do it outside")
+                        raise UsageError(
+                            f"{outcome!r} is not a single command: call it outside the transaction"
+                        )
             refused = await together.refused(self._timeout)
             await _finish(begun)  # also those that were not done: a grant is held again then
         except BaseException:
@@ -211,7 +219,7 @@ class Transaction:
         if refused is not None:
             outcome = begun[refused][0]
             error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
-            error.add_note(f"by {outcome!r}: so nothing of this transaction was done")
+            error.add_note(f"raised by {outcome!r}; the transaction was not applied")
             raise error
         for call in together.calls:
             if type(call.error) is ResourceBroken:

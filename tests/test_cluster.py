@@ -359,7 +359,7 @@ async def test_a_cluster_is_started_and_closed_without_a_statement() -> None:
         tasks.start_soon(cluster.close)
     await cluster.close()
     assert cluster.state is ConnectionState.CLOSED
-    with pytest.raises(folkmoot.UsageError, match="entered before"):
+    with pytest.raises(folkmoot.UsageError, match="already started"):
         await cluster.start()
 
 

@@ -35,7 +35,7 @@ def test_cron_knows_time_zones_and_summer_time() -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"cron": "* * * * *", "every": 5}, "give one of the two"),
+        ({"cron": "* * * * *", "every": 5}, "pass cron or every, not both"),
         ({"cron": "61 * * * *"}, "is no cron expression"),
         ({"cron": "* * * * *", "timezone": "Mars/Base"}, "is not known here"),
         ({"every": 0}, "a millisecond or more"),
@@ -50,7 +50,7 @@ async def test_a_schedule_that_is_not_told_when_can_only_be_described() -> None:
     async with folkmoot.open("memory://") as cluster:
         schedule = cluster.schedule("s")
         assert (await schedule.describe()).fired == 0
-        with pytest.raises(folkmoot.UsageError, match="when"):
+        with pytest.raises(folkmoot.UsageError, match="has no timing"):
             await schedule.run(print)  # type: ignore[arg-type]
 
 

@@ -27,8 +27,8 @@ def seconds(duration: Duration, what: str = "timeout") -> float:
     if isinstance(value, int | float) and 0 <= value <= DURATION_MAX_S:
         return value
     raise UsageError(
-        f"{what}={duration!r}: write a number of seconds (at least 0, at most "
-        f"{DURATION_MAX_S:,.0f}) or a timedelta; None is for no limit"
+        f"{what}={duration!r}: expected a number of seconds (at least 0, at most "
+        f"{DURATION_MAX_S:,.0f}) or a timedelta; None means no limit"
     )
 
 
@@ -39,14 +39,14 @@ def integer(value: int, what: str, least: int = _INTEGER_MIN) -> int:
     """Return a whole number of 64 bits. Raises UsageError, which calls it `what`."""
     if type(value) is int and least <= value <= _INTEGER_MAX:
         return value
-    range_of = "of 64 bits" if least == _INTEGER_MIN else f"from {least} on"
-    raise UsageError(f"{what}={value!r}: write a whole number {range_of}")
+    range_of = "" if least == _INTEGER_MIN else f" of at least {least}"
+    raise UsageError(f"{what}={value!r}: expected a 64-bit integer{range_of}")
 
 
 def check_text(value: str, what: str) -> None:
     """Raise UsageError, which calls it `what`, for what is no text."""
     if type(value) is not str:
-        raise UsageError(f"{what}={value!r}: write a text, {what}={str(value)!r}")
+        raise UsageError(f"{what}={value!r}: expected a string, such as {what}={str(value)!r}")
 
 
 NodeId = NewType("NodeId", int)
@@ -79,7 +79,7 @@ def level(consistency: str) -> Consistency:
         return Consistency(consistency)
     except ValueError:
         known = ", ".join(repr(one.value) for one in Consistency)
-        raise UsageError(f"consistency={consistency!r}: there are {known}") from None
+        raise UsageError(f"consistency={consistency!r}: expected one of {known}") from None
 
 
 class ConnectionState(enum.StrEnum):

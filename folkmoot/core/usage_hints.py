@@ -125,7 +125,7 @@ def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Call
                 and "positional argument" in str(error)
                 and "given" in str(error)
             ):
-                right = f"give these by name: {', '.join(by_name)}"
+                right = f"pass these as keyword arguments: {', '.join(by_name)}"
             raise UsageError(f"{error}: {right}") from None
 
     return call
@@ -165,7 +165,7 @@ def _refuse(statement: str, form: str) -> Callable[..., NoReturn]:
     def method(self: object, *args: object) -> NoReturn:
         if hasattr(self, "is_told"):
             self.is_told = True
-        raise UsageError(f"{self!r} is not for `{statement}`: write `{form}`")
+        raise UsageError(f"{self!r} does not support `{statement}`: write `{form}`")
 
     return method
 

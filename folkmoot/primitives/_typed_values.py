@@ -61,7 +61,7 @@ class Structure:
 
     def __init__(self, kind: Any, *, raw_bytes: bool) -> None:
         if isinstance(kind, str):
-            raise UsageError(f"type={kind!r} is no type: write codec={kind!r}, or type=dict, say")
+            raise UsageError(f"type={kind!r} is not a type: did you mean codec={kind!r}?")
         resolve_names(kind)
         self._kind = kind
         self._exact = isinstance(kind, type) and has_fields(kind)

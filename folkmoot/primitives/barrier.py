@@ -93,7 +93,7 @@ class Barrier(Waiting):
         """
         position, _ = await self._wait(BarrierMachine.wait, timeout=timeout, wanted="all parties")
         if position is None:
-            raise BarrierBroken(f"{self!r} was aborted or reset while this waited")
+            raise BarrierBroken(f"{self!r} was aborted or reset during the wait")
         return int(position)
 
     async def abort(self, **options: Unpack[WriteOptions]) -> None:

@@ -97,7 +97,7 @@ class Counter(Waiting):
         try:
             low, high = bounds or (None, None)
         except (TypeError, ValueError):
-            text = f"bounds={bounds!r}: write (lowest, highest), None for none"
+            text = f"bounds={bounds!r}: expected (lowest, highest), with None for no bound"
             raise ConfigError(text) from None
         config = {"low": low, "high": high}
         CounterMachine({name: bound for name, bound in config.items() if bound is not None})
@@ -213,7 +213,7 @@ class Counter(Waiting):
             UsageError: Neither bound was given.
         """
         if at_least is None and at_most is None:
-            raise UsageError(f"{self!r}: wait for what? Give at_least= or at_most=")
+            raise UsageError(f"{self!r}: wait_for() needs at_least= or at_most=")
         low = None if at_least is None else integer(at_least, "at_least")
         high = None if at_most is None else integer(at_most, "at_most")
         wanted = f"at_least={at_least}, at_most={at_most}"

@@ -78,7 +78,7 @@ class IdGenerator(Proxy):
             UsageError: `size` is below 1 or above the maximum block size.
         """
         if integer(size, "size", 1) > BLOCK_MAX:
-            raise UsageError(f"block({size}): {BLOCK_MAX} ids at most, or they run out")
+            raise UsageError(f"block({size}): the maximum block size is {BLOCK_MAX}")
         last = await self._counter.add(size, **options)
         return range(last - size + 1, last + 1)
 

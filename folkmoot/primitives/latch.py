@@ -85,7 +85,7 @@ class Latch(Waiting):
         """
         check_text(key, "key")
         if key and n != 1:
-            raise UsageError(f"count_down({n}, key={key!r}): a key counts 1")
+            raise UsageError(f"count_down({n}, key={key!r}): n must be 1 when a key is given")
         args = integer(n, "n", 1), key, self._count
         return await self._write(LatchMachine.count_down, *args, **options)
 

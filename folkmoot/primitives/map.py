@@ -481,11 +481,11 @@ class Map(Proxy, Generic[V]):
                 entry = await self.entry(key, timeout=left.seconds())
                 value = await compute(None if entry is None else entry.value)
                 if value is None and entry is not None and _is_mutable(entry.value):
-                    what = "its function returned None: return the value, also if changed in place"
+                    what = "the function returned None: return the value, even if modified in place"
                     raise UsageError(f"{self!r}, key {key!r}: {what}")
                 if inspect.iscoroutine(value):
                     value.close()
-                    what = "its function is async, and may be called again: await before, or after"
+                    what = "the function is async: modify() needs a regular function"
                     raise UsageError(f"{self!r}, key {key!r}: {what}")
                 version = 0 if entry is None else entry.version
                 rest = WriteOptions(fence=fence, timeout=left.seconds())

@@ -188,5 +188,5 @@ class MultiMap(Mapped[V], Generic[V]):
 def _checked(key: str) -> str:
     """Return the key. Raises UsageError where it cannot be one."""
     if type(key) is not str or _BETWEEN in key:
-        raise UsageError(f"key {key!r}: a text without '\\0' is needed")
+        raise UsageError(f"key {key!r}: expected a string without '\\0'")
     return key

@@ -150,7 +150,7 @@ class Task(Grant, Generic[V]):
                 await self.put_back()
             if isinstance(error, OperationTimeout | OutcomeUnknown):
                 raise TaskTimeout(
-                    f"an item came, and its value did not in time: {error}"
+                    f"timed out fetching the item's value, so it was put back: {error}"
                 ) from error
             raise
 
@@ -381,7 +381,9 @@ class Queue(Proxy, Generic[V]):
             task = await self.obtain(timeout=timeout)
         except TaskTimeout as error:
             if timeout is not None and seconds(timeout) == 0:
-                raise WouldBlock(f"{self!r} has nothing that can be delivered now") from error
+                raise WouldBlock(
+                    f"{self!r} has no item ready; use a timeout above 0 to wait"
+                ) from error
             raise
         return await self._got(task)
 
@@ -389,7 +391,7 @@ class Queue(Proxy, Generic[V]):
         """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
         if self._client.is_ending:
             await task.put_back()
-            raise ClosedError(f"{self!r}: the program ends, so the item is left to others")
+            raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
         if task.held:  # a hand-over ends it in the step in which it begins
             task._holding.let_go()  # noqa: SLF001 - of this module
         else:
@@ -416,7 +418,7 @@ class Queue(Proxy, Generic[V]):
             The items in delivery order. Large values can shorten the list, but not to zero.
         """
         if integer(count, "count", 1) > NEXT_MAX:
-            raise UsageError(f"next(count={count}): {NEXT_MAX} at most")
+            raise UsageError(f"next(count={count}): the maximum is {NEXT_MAX}")
         found, _ = await self._read(QueueMachine.next, count, **options)
         return [self._item(told) for told in found]
 

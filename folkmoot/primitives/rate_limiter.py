@@ -79,7 +79,7 @@ class RateLimiter(Proxy):
     def configuration(rate: int, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
         """Return what a limiter is made with that lets so many pass per time."""
         if seconds(per, "per") < 0.001:
-            raise UsageError(f"per={per!r}: a millisecond or more is needed")
+            raise UsageError(f"per={per!r}: the period must be at least 0.001 seconds")
         config = {
             "rate": integer(rate, "rate", 1),
             "per_ms": round(seconds(per, "per") * 1000),
@@ -104,7 +104,9 @@ class RateLimiter(Proxy):
         """
         wait_s = await self._acquire(count, timeout)
         if wait_s:
-            raise OperationTimeout(f"{self!r} lets {count} pass in {wait_s:g} s, after the timeout")
+            raise OperationTimeout(
+                f"{self._describe_wait(count, wait_s)}, but timeout={timeout}; no permit was used"
+            )
 
     async def acquire_nowait(self, count: int = 1) -> None:
         """Take permits only if they are available now.
@@ -121,12 +123,16 @@ class RateLimiter(Proxy):
             wait_s = await self._acquire(count, 0)
         except (OperationTimeout, OutcomeUnknown) as error:
             where = self._client.describe_connection()
-            text = f"the cluster has not said whether {self!r} lets {count} pass: {where}"
+            text = f"rate limiter {self.name!r}: the cluster did not respond; {where}"
             raise Unavailable(text) from error
         if wait_s:
-            refusal = WouldBlock(f"{self!r} lets {count} pass in {wait_s:g} s")
+            refusal = WouldBlock(f"{self._describe_wait(count, wait_s)}; use acquire() to wait")
             refusal.retry_after = wait_s
             raise refusal
+
+    def _describe_wait(self, count: int, wait_s: float) -> str:
+        permits = "the next permit is" if count == 1 else f"{count} permits are"
+        return f"rate limiter {self.name!r}: {permits} available in {wait_s:g} s"
 
     async def _acquire(self, count: int, timeout: Duration | None) -> float:
         """Take permits and wait for them; return 0, or in how many seconds they would be free."""

@@ -200,7 +200,7 @@ class _ServiceWatch(Watch[MapChange[Instance]]):
 
 def _prefix(service: str) -> str:
     if type(service) is not str or not service:
-        raise UsageError(f"service {service!r}: give its name")
+        raise UsageError(f"service {service!r}: the name must be a non-empty string")
     return service + "/"
 
 

@@ -212,7 +212,7 @@ class Schedule(Held):
 
     def _when(self) -> Occurrences:
         if self._occurrences is None:
-            raise UsageError(f"{self!r}: when? Make it by cluster.schedule(name, cron)")
+            raise UsageError(f"{self!r} has no timing: pass cron= or every= to cluster.schedule()")
         return self._occurrences
 
     async def _wait_until_due(self, due: float) -> float:

@@ -73,7 +73,7 @@ class Set(Mapped[bytes]):
             TooLarge: The elements do not fit in one request.
         """
         if isinstance(elements, str):
-            raise UsageError(f"add_many({elements!r}): give a list of texts, or use add()")
+            raise UsageError(f"add_many({elements!r}): give a list of strings, or use add()")
         values = dict.fromkeys(elements, b"")
         await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
 

@@ -291,7 +291,7 @@ class _Children:
 def _checked(path: str) -> str:
     """Return the path. Raises UsageError where it cannot be one."""
     if path == "/":
-        raise UsageError('path "/": the root is no node; its children are `children()`')
+        raise UsageError('path "/": the root is not a node; list its children with children()')
     if type(path) is not str or path[:1] != "/" or "" in path.split("/")[1:]:
         raise UsageError(f'path {path!r}: write "/a/b", with no "/" at the end')
     return path

@@ -55,7 +55,9 @@ async def test_bounds() -> None:
     async with live(2) as it:
         seats = it.counter(0, (0, 2))
         assert [await seats.add(), await seats.add()] == [1, 2]
-        with pytest.raises(OutOfBounds, match="3 is not within 0 to 2: it stays 2") as caught:
+        with pytest.raises(
+            OutOfBounds, match=r"3 is outside the bounds \(0, 2\).* still 2"
+        ) as caught:
             await seats.add()
         assert caught.value.data == 2
         with pytest.raises(OutOfBounds):
@@ -83,9 +85,9 @@ def test_wrong_bounds_are_refused_at_once() -> None:
 async def test_only_int_is_counted() -> None:
     n = Counter(resource_of(CounterMachine))
     for wrong in (1.0, True, "1", None):
-        with pytest.raises(UsageError, match=r"n=.*: write a whole number"):
+        with pytest.raises(UsageError, match=r"n=.*: expected a 64-bit integer"):
             await n.add(wrong)  # type: ignore[arg-type]
-    with pytest.raises(UsageError, match="wait for what"):
+    with pytest.raises(UsageError, match="needs at_least= or at_most="):
         await n.wait_for()
     with pytest.raises(UsageError, match="buffer=0"):
         n.watch(buffer=0)

@@ -44,7 +44,7 @@ async def test_another_total_or_a_reset_refuses_all() -> None:
         latch = cluster.latch("l", count=5)
         await latch.reset(5)
         for second, text in (
-            (cluster.latch("l", count=7).count_down, "counts 5 in all"),
+            (cluster.latch("l", count=7).count_down, "initialized with count=5"),
             (latch.reset, "give it one of them"),
         ):
             with pytest.raises(folkmoot.CommandError, match=text):  # noqa: PT012 - as it ends

@@ -230,9 +230,11 @@ async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
             await m.set(5, 1)  # type: ignore[arg-type]
         with pytest.raises(TooLarge, match=r"20000 values .* do not fit into one frame"):
             await m.set_many({str(number): "x" * 40 for number in range(20_000)})
-        with pytest.raises(UsageError, match="consistency='strong': there are 'linearizable'"):
+        with pytest.raises(
+            UsageError, match="consistency='strong': expected one of 'linearizable'"
+        ):
             await m.get("k", consistency="strong")
-        with pytest.raises(UsageError, match="limit=0: write a whole number from 1 on"):
+        with pytest.raises(UsageError, match="limit=0: expected a 64-bit integer of at least 1"):
             await m.keys(limit=0)
         with pytest.raises(UsageError, match="a key or a prefix, not both"):
             m.watch(key="a", prefix="b")

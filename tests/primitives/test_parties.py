@@ -375,7 +375,7 @@ def test_a_worker_that_was_killed_has_its_name_again() -> None:
         simulation.start(worker, 0, name="first")
         await simulation.sleep(1)
         simulation.kill("first")
-        with pytest.raises(folkmoot.ConditionFailed, match="join\\(timeout=10\\) waits"):
+        with pytest.raises(folkmoot.ConditionFailed, match="join\\(timeout=10\\) to wait"):
             await simulation.start(worker, 0)
         assert 3 < await simulation.start(worker, 10) < 6
 
@@ -387,10 +387,12 @@ def test_a_limiter_says_when_to_come_back_and_who_is_to_blame() -> None:
         async with folkmoot.open() as cluster:
             limiter = cluster.rate_limiter("r", rate=1, per=5)
             await limiter.acquire_nowait()
-            with pytest.raises(folkmoot.WouldBlock, match="lets 1 pass in") as refused:
+            with pytest.raises(
+                folkmoot.WouldBlock, match="the next permit is available in"
+            ) as refused:
                 await limiter.acquire_nowait()
             assert 4 < (refused.value.retry_after or 0) <= 5
-            with pytest.raises(folkmoot.OperationTimeout, match="after the timeout"):
+            with pytest.raises(folkmoot.OperationTimeout, match="but timeout="):
                 await limiter.acquire(timeout=1)
             await anyio.sleep(1)  # its servers are out of reach now, for longer than its session
             for _ in range(2):

@@ -74,7 +74,7 @@ async def test_durations_of_nothing() -> None:
     async with folkmoot.open("memory://") as cluster:
         with pytest.raises(folkmoot.WouldBlock):
             await cluster.queue("jobs").get(timeout=timedelta(0))
-        with pytest.raises(folkmoot.UsageError, match="per=0: a millisecond or more"):
+        with pytest.raises(folkmoot.UsageError, match="per=0: the period must be at least"):
             cluster.rate_limiter("mails", rate=1, per=0)
 
 

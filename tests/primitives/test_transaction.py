@@ -31,7 +31,7 @@ async def test_all_is_done_and_each_has_its_answer() -> None:
             new = t.do(stock.create, "apples", 3)
             total = t.do(sold.add, 5)
             t.do(mails.put, {"to": "ann"})
-            with pytest.raises(folkmoot.UsageError, match="not done"):
+            with pytest.raises(folkmoot.UsageError, match="not committed"):
                 _ = total.value
         assert (old.value, total.value) == (1, 5)
         assert new.value is not None
@@ -92,11 +92,11 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
 
         wrong: list[tuple[type[Exception], str, list[tuple[Any, ...]]]] = [
             (folkmoot.CommandError, "give it one of them", [(stock.set, "a", 1), (stock.clear,)]),
-            (folkmoot.UsageError, "nothing to await", [(sold.add, 1), (stock.watch,)]),
+            (folkmoot.UsageError, "is not a write", [(sold.add, 1), (stock.watch,)]),
             (folkmoot.UsageError, "a read", [(sold.add, 1), (stock.get, "a")]),
             (folkmoot.UsageError, "give the method itself", [(3,)]),
             (folkmoot.UsageError, "give the method itself", [(work, None, [])]),
-            (folkmoot.UsageError, "whole number", [(sold.add, "x")]),
+            (folkmoot.UsageError, "64-bit integer", [(sold.add, "x")]),
         ]
         for kind, text, operations in wrong:
             with pytest.raises(kind, match=text):
@@ -107,7 +107,7 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
             async with cluster.transaction() as t:
                 t.do(sold.add, 1)
                 raise ZeroDivisionError
-        with pytest.raises(folkmoot.UsageError, match="is over"):
+        with pytest.raises(folkmoot.UsageError, match="has ended"):
             t.do(sold.add, 1)
         async with cluster.transaction():
             pass
@@ -124,7 +124,7 @@ async def test_each_sees_those_before_it() -> None:
             async with cluster.transaction() as t:
                 t.do(left.add, -1)
                 t.do(left.add, -1)
-        with pytest.raises(folkmoot.LimitExceeded, match="has 2 items"):
+        with pytest.raises(folkmoot.LimitExceeded, match=r"full \(size=2\)"):
             async with cluster.transaction() as t:
                 t.do(jobs.put, "second")
                 t.do(jobs.put, "third")
@@ -182,7 +182,7 @@ async def test_a_condition_that_does_not_hold_is_a_refusal() -> None:
             (stock.create, "apples", 1),
             (cluster.queue("q").discard, 7),
         ):
-            with pytest.raises(folkmoot.NotDone, match="does not hold"):
+            with pytest.raises(folkmoot.NotDone, match="its condition failed"):
                 async with cluster.transaction() as t:
                     t.do(sold.add, 1)
                     t.do(*operation)
@@ -415,5 +415,5 @@ async def test_of_threads() -> None:
 
 async def test_an_operation_has_no_timeout_of_its_own() -> None:
     async with folkmoot.open("memory://") as cluster:
-        with pytest.raises(folkmoot.UsageError, match="give it to all"):
+        with pytest.raises(folkmoot.UsageError, match="set it on the transaction"):
             cluster.transaction().do(cluster.counter("c").add, 1, timeout=1)

@@ -22,5 +22,5 @@ async def test_a_parent_that_is_deleted_meanwhile_is_made_again() -> None:
 async def test_an_owned_parent_is_refused_and_not_tried_again() -> None:
     async with folkmoot.open("memory://") as cluster:
         await cluster.tree("t").create("/a", 0, owned=True)
-        with pytest.raises(folkmoot.ConditionFailed, match="can have no children"):
+        with pytest.raises(folkmoot.ConditionFailed, match="cannot have children"):
             await cluster.tree("t").create("/a/b/c", 1, parents=True)

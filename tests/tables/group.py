@@ -26,7 +26,7 @@ async def use(cluster: Any, other: Any) -> None:
         async with mine.join({"cores": 8}, name="one") as one, its.join({}) as two:
             assert await mine.members() == {"one": {"cores": 8}, two.name: {}}
             assert [(await anext(changes)).key for _ in range(2)] == ["one", two.name]
-            with pytest.raises(folkmoot.ConditionFailed, match="another 'one'"):
+            with pytest.raises(folkmoot.ConditionFailed, match="name 'one' is in use"):
                 async with its.join({}, name="one"):
                     pytest.fail("entered")
             await one.update({"cores": 4})

@@ -41,7 +41,7 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.remove("c")
     assert not await mine.remove("c")
     assert await mine.index("e") == 2
-    with pytest.raises(folkmoot.OutOfBounds, match="no position 7 in a list of 3"):
+    with pytest.raises(folkmoot.OutOfBounds, match="index 7 is out of range for length 3"):
         await mine.pop(7)
     await mine.clear()
     assert await its.size() == 0

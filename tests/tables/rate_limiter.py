@@ -24,7 +24,7 @@ async def use(cluster: Any, other: Any) -> None:
         await mine.acquire_nowait()
     with pytest.raises(folkmoot.OperationTimeout):
         await mine.acquire(timeout=5)
-    with pytest.raises(folkmoot.LimitExceeded, match="more than the burst of 2"):
+    with pytest.raises(folkmoot.LimitExceeded, match="but burst=2"):
         await its.acquire(3)
 
 

@@ -20,7 +20,7 @@ def more(random: Random, number: int) -> list[Operation]:
 
 async def use(cluster: Any, other: Any) -> None:
     mine, its = cluster.tree("t"), other.tree("t")
-    with pytest.raises(folkmoot.ConditionFailed, match="make '/a' first"):
+    with pytest.raises(folkmoot.ConditionFailed, match="create '/a' first"):
         await mine.create("/a/b", 1)
     assert await mine.create("/a/b", 1, parents=True)
     assert not await its.create("/a/b", 2)
@@ -35,7 +35,7 @@ async def use(cluster: Any, other: Any) -> None:
     async with mine.watch("/b") as changes:
         await its.create("/b/x", 0, owned=True)
         assert (await anext(changes)).key == "/b/x"
-        with pytest.raises(folkmoot.ConditionFailed, match="can have no children"):
+        with pytest.raises(folkmoot.ConditionFailed, match="cannot have children"):
             await mine.create("/b/x/y", 0)
     with pytest.raises(folkmoot.ConditionFailed, match="has children"):
         await mine.delete("/a")

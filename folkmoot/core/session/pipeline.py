@@ -41,6 +41,7 @@ from folkmoot.core.session.congestion import (
     fastest_at_first,
     window_after,
 )
+from folkmoot.core.session.error_messages import reword
 from folkmoot.core.session.resources import Target
 
 _body = attrgetter("body")
@@ -112,6 +113,7 @@ class SentOperation:
         elif type(error) is ResourceDeleted and self.target.id != DIRECTORY:
             # Where it was made anew this may be about the one before: then the event decides.
             self.target.deleted = self.target.deleted or not self.target.is_made_anew
+        reword(error, self.target.type_name, self.target.name)
         self.error = error
         self.index = index
         self.answered = True
