@@ -16,13 +16,13 @@ from folkmoot.core.client_frames import STOOD_STILL
 from folkmoot.core.printable import printable
 
 _ASKED = {
-    "ttl": "it has held for as long as it wanted to",
-    "transferred": "the leadership is to pass on",
+    "ttl": "its TTL expired",
+    "transferred": "a leadership transfer was requested",
 }
 _TAKEN = {
     "resigned": "it has resigned",
-    "resized": "there are fewer now than it wanted",
-    "deleted": "what it was for was deleted",
+    "resized": "a resize left fewer permits than it requested",
+    "deleted": "the resource was deleted",
 }
 _LATELY = 0.7
 """Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
@@ -77,11 +77,13 @@ class LostSession:
         silent_s = self.ended_at - self.last_seen
         # Who closes in order was heard of lately; who was given up closes it once he can.
         if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
-            return "it closed its session, which gives back all that it held"
+            return "it closed its session, which released all its grants"
         if self.why == "unread":
-            return "it did not take what the servers had to tell it, so they ended its session"
+            return "it did not consume its events, so the servers ended its session"
         if self.why == "rights revoked":
-            return "an administrator took away a right that it was using, which ended its session"
+            return (
+                "an administrator revoked a permission that it was using, which ended its session"
+            )
         if self.why == "ended by an operator":
             return "an operator ended its session"
         if self.why == "offered":
@@ -89,7 +91,7 @@ class LostSession:
             return f"it had offered it to the next process, and none took it over {within}"
         if self.why == "restored":
             return "the cluster was restored from a backup, which ends all sessions"
-        heard = f"nothing was heard of it for {silent_s:.1f} s"
+        heard = f"no heartbeat arrived for {silent_s:.1f} s"
         if self.why == "closed":
             heard = "it had to give up its session"
         limit = f"(its session timeout is {self.timeout:g} s)"
@@ -98,8 +100,8 @@ class LostSession:
     def _cause(self, own: Report | None) -> str:
         """Say what was behind it, as far as anybody knows."""
         if own is not None and own.what == STOOD_STILL:
-            stood = f"Its process had stood still for {own.duration:.1f} s"
-            return f"{stood}: it was stopped, its machine slept, or its event loop was blocked"
+            stood = f"Its process was paused for {own.duration:.1f} s"
+            return f"{stood}: it was stopped, its host slept, or its event loop was blocked"
         if own is not None:
             return (
                 f"Its process was running, and had no answer for {own.duration:.1f} s: the network "
@@ -107,10 +109,10 @@ class LostSession:
             )
         last = min(self.reports, key=lambda report: report.duration, default=None)
         if last is None:
-            return "The server that it was connected to says nothing of it, so it may be gone, too"
+            return "Its server reported no cause and may also have failed"
         connection = f"Its connection to server {last.server}"
         if last.what == "silent":
-            return f"{connection} was still there: its process stands still, or the network is cut"
+            return f"{connection} was still open: its process is paused, or the network is cut"
         ended = f"{connection} had ended {last.duration:.1f} s before, and it did not come back"
         return f"{ended}: most likely its process has ended"
 
@@ -177,7 +179,7 @@ class Explanation:
         """A heading that names the resource and the period covered."""
         what = f"{self.type} {self.name!r}" if self.type else f"{self.name!r} (does not exist now)"
         if not self.happenings:
-            what += ": nothing is known to have happened to it"
+            what += ": no recorded events"
         return f"{what}, since {clock(self.since)}" if self.since else what
 
 
@@ -209,7 +211,7 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
 
 def _leaders(told: Iterable[list[int]]) -> list[Happening]:
     return [
-        Happening(time / 1000, index, "leads", f"server {node_id} began to lead the cluster")
+        Happening(time / 1000, index, "leads", f"server {node_id} became the cluster leader")
         for time, index, node_id in told
     ]
 
@@ -232,24 +234,24 @@ def _sentence(what: str, who: str, token: int, waited_s: float, why: str, by: st
     under = f" (token {token})" if token else ""
     by = by or "an operator"
     if what == "granted":
-        waited = f", having waited for {waited_s:.1f} s" if waited_s >= 0.05 else ""
-        return f"{who} got it{under}{waited}"
+        waited = f" after waiting {waited_s:.1f} s" if waited_s >= 0.05 else ""
+        return f"{who} acquired it{under}{waited}"
     if what == "taken" and why == "evicted":
-        return f"{by} took it from {who}{under}" if token else f"{by} ended the waiting of {who}"
+        return f"{by} took it from {who}{under}" if token else f"{by} removed the waiter {who}"
     if what == "taken":
-        does = "lost it" if token else "waits no longer"
+        does = "lost it" if token else "stopped waiting"
         return f"{who} {does}{under}: {_TAKEN.get(why, why)}"
     sentences = {
-        "released": f"{who} gave it back{under}",
+        "released": f"{who} released it{under}",
         "lost": f"{who} lost it{under}" + (f", {why}" if why else ""),
         "left": f"{who}, which used it, was lost",
         "offered": f"{who} has ended its work, and left what it held to the next process",
         "handed over": f"{who} left it to the next process{under}",
         "took over": f"{who} took it over{under}",
         "unclaimed": f"{who} did not ask for it in time after it had taken it over{under}",
-        "asked": f"{who} was asked to give it back{under}: {_ASKED.get(why, why)}",
-        "gave up": f"{who} waited for {waited_s:.1f} s and then gave up, as it wanted to",
-        "deadlock": f"{who} was refused, as it would have waited for ever: a deadlock",
+        "asked": f"{who} was asked to release it{under}: {_ASKED.get(why, why)}",
+        "gave up": f"{who} waited for {waited_s:.1f} s and timed out",
+        "deadlock": f"{who} was rejected because waiting would deadlock",
         "deleted": f"{who or by} deleted it",
         "broken": f"it broke: {why}",
     }

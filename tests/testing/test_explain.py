@@ -118,22 +118,22 @@ async def nothing(simulation: Simulation, holder: Process[None]) -> None:
 @pytest.mark.parametrize(
     ("happens", "reason"),
     [
-        (killed, "worker-1 lost it (token {}): nothing was heard of it for 5.0 s"),
+        (killed, "worker-1 lost it (token {}): no heartbeat arrived for 5.0 s"),
         (killed, "most likely its process has ended"),
-        (paused, "Its process had stood still for 1"),
+        (paused, "Its process was paused for 1"),
         (cut_off, "Its process was running, and had no answer for 4.5 s"),
-        (cut_off_for_good, "its process stands still, or the network is cut"),
+        (cut_off_for_good, "its process is paused, or the network is cut"),
         (without_a_majority, "the network was cut, or the servers had no leader"),
         (broken, "anna took it from worker-1 (token {})"),
         (deleted, "anna deleted it"),
-        (ended, "worker-1 gave it back (token {})"),
-        (nothing, "worker-1 gave it back (token {})"),
+        (ended, "worker-1 released it (token {})"),
+        (nothing, "worker-1 released it (token {})"),
         (succeeded, "worker-2 has ended its work, and left what it held to the next process"),
         (succeeded, "worker-3 took it over"),
         (succeeded, "worker-3 did not ask for it in time after it had taken it over"),
         (without_a_successor, "to the next process, and none took it over within 10 s"),
-        (under_another_leader, "began to lead the cluster"),
-        (wanted_by_others, "worker-2 waited for 4.0 s and then gave up, as it wanted to"),
+        (under_another_leader, "became the cluster leader"),
+        (wanted_by_others, "worker-2 waited for 4.0 s and timed out"),
     ],
 )
 def test_the_true_reason_is_named(happens: Story, reason: str) -> None:
@@ -147,7 +147,7 @@ def test_the_true_reason_is_named(happens: Story, reason: str) -> None:
 
     told = simulate(test, seed=1)
     granted = next(one for one in told.happenings if one.what == "granted")
-    assert granted.text == f"worker-1 got it (token {granted.token})"
+    assert granted.text == f"worker-1 acquired it (token {granted.token})"
     assert reason.format(granted.token) in str(told), str(told)
 
 
@@ -188,11 +188,11 @@ def test_it_tells_of_leaderships_and_of_what_other_things_lose() -> None:
             await anyio.sleep(60)
 
     election, notes, nobody = simulate(test, seed=1)
-    assert "worker-1 was asked to give it back" in election
-    assert "the leadership is to pass on" in election
-    assert "worker-2 got it" in election
-    assert "worker-3, which used it, was lost: nothing was heard of it for 5.0 s" in notes
-    assert nobody == "'nothing' (does not exist now): nothing is known to have happened to it"
+    assert "worker-1 was asked to release it" in election
+    assert "a leadership transfer was requested" in election
+    assert "worker-2 acquired it" in election
+    assert "worker-3, which used it, was lost: no heartbeat arrived for 5.0 s" in notes
+    assert nobody == "'nothing' (does not exist now): no recorded events"
 
 
 def test_a_lock_with_a_time_to_live_says_so() -> None:
@@ -204,8 +204,8 @@ def test_a_lock_with_a_time_to_live_says_so() -> None:
             return str(await cluster.explain("invoice"))
 
     told = simulate(test, seed=1)
-    assert "worker-1 was asked to give it back" in told
-    assert "it has held for as long as it wanted to" in told
+    assert "worker-1 was asked to release it" in told
+    assert "its TTL expired" in told
 
 
 def test_nobody_can_speak_for_another_client() -> None:
@@ -233,7 +233,7 @@ def told_of(*happenings: tuple[str, str, int]) -> folkmoot.Explanation:
 
 def test_why_tells_the_end_of_that_very_grant() -> None:
     told = told_of(("released", "ann", 1), ("released", "bob", 2), ("granted", "ann", 3))
-    assert told.why(2) == "bob gave it back (token 2)"
+    assert told.why(2) == "bob released it (token 2)"
     assert told.why(3) is None
 
 
@@ -305,6 +305,6 @@ def test_a_queue_names_the_item_that_a_worker_has_lost() -> None:
             simulation.kill(worker)
             await anyio.sleep(15)
             told = await cluster.explain("films")
-            assert f", item {item}: nothing was heard" in str(told.why(tokens[0]))
+            assert f", item {item}: no heartbeat arrived" in str(told.why(tokens[0]))
 
     simulate(story, seed=1)
