@@ -287,7 +287,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return Map(self._client.resource(name, "map"), type, codec=codec)
+        return Map(self._builtin(name, "map"), type, codec=codec)
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
         """Return the named distributed lock.
@@ -298,7 +298,7 @@ class Cluster:
                 not delayed.
         """
         config = Lock.configuration(lock_delay)
-        return Lock(self._client.resource(name, "lock", config=config))
+        return Lock(self._builtin(name, "lock", config=config))
 
     def read_write_lock(self, name: str) -> ReadWriteLock:
         """Return the named read-write lock.
@@ -306,7 +306,7 @@ class Cluster:
         Args:
             name: The resource's name.
         """
-        return ReadWriteLock(self._client.resource(name, "read_write_lock"))
+        return ReadWriteLock(self._builtin(name, "read_write_lock"))
 
     def semaphore(self, name: str, *, permits: int | None = None) -> Semaphore:
         """Return the named semaphore.
@@ -316,7 +316,7 @@ class Cluster:
             permits: Number of permits when the semaphore is created. The default is 1.
         """
         config = Semaphore.configuration(permits)
-        return Semaphore(self._client.resource(name, "semaphore", config=config))
+        return Semaphore(self._builtin(name, "semaphore", config=config))
 
     @overload
     def election(
@@ -334,7 +334,7 @@ class Cluster:
             type: The type of the values that candidates publish.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return Election(self._client.resource(name, "election"), type, codec=codec)
+        return Election(self._builtin(name, "election"), type, codec=codec)
 
     def counter(self, name: str, *, bounds: tuple[int | None, int | None] | None = None) -> Counter:
         """Return the named counter.
@@ -347,7 +347,7 @@ class Cluster:
             ConfigError: `bounds` is not a pair.
         """
         config = Counter.configuration(bounds)
-        return Counter(self._client.resource(name, "counter", config=config))
+        return Counter(self._builtin(name, "counter", config=config))
 
     def latch(self, name: str, *, count: int | None = None) -> Latch:
         """Return the named countdown latch.
@@ -356,7 +356,7 @@ class Cluster:
             name: The resource's name.
             count: The initial count, or `None` if another client supplies it.
         """
-        return Latch(self._client.resource(name, "latch"), count)
+        return Latch(self._builtin(name, "latch"), count)
 
     def barrier(self, name: str, *, parties: int) -> Barrier:
         """Return the named barrier.
@@ -366,7 +366,7 @@ class Cluster:
             parties: Number of parties in each round.
         """
         config = Barrier.configuration(parties)
-        return Barrier(self._client.resource(name, "barrier", config=config))
+        return Barrier(self._builtin(name, "barrier", config=config))
 
     def double_barrier(self, name: str, *, parties: int) -> DoubleBarrier:
         """Return the named double barrier.
@@ -376,7 +376,7 @@ class Cluster:
             parties: Number of parties in each round.
         """
         config = DoubleBarrier.configuration(parties)
-        return DoubleBarrier(self._client.resource(name, "double_barrier", config=config))
+        return DoubleBarrier(self._builtin(name, "double_barrier", config=config))
 
     @overload
     def value(
@@ -392,7 +392,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return Value(self._client.resource(name, "value"), type, codec=codec)
+        return Value(self._builtin(name, "value"), type, codec=codec)
 
     @overload
     def sorted_map(
@@ -410,7 +410,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return SortedMap(self._client.resource(name, "sorted_map"), type, codec=codec)
+        return SortedMap(self._builtin(name, "sorted_map"), type, codec=codec)
 
     @overload
     def multi_map(
@@ -428,7 +428,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return MultiMap(self._client.resource(name, "multi_map"), type, codec=codec)
+        return MultiMap(self._builtin(name, "multi_map"), type, codec=codec)
 
     @overload
     def list(
@@ -444,7 +444,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return List(self._client.resource(name, "list"), type, codec=codec)
+        return List(self._builtin(name, "list"), type, codec=codec)
 
     @overload
     def tree(
@@ -460,7 +460,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return Tree(self._client.resource(name, "tree"), type, codec=codec)
+        return Tree(self._builtin(name, "tree"), type, codec=codec)
 
     @overload
     def group(
@@ -476,7 +476,7 @@ class Cluster:
             type: The type of the values that members publish.
             codec: The name of a built-in codec, or a custom `Codec`.
         """
-        return Group(self._client.resource(name, "group"), type, codec=codec)
+        return Group(self._builtin(name, "group"), type, codec=codec)
 
     def set(self, name: str) -> Set:
         """Return the named set of strings.
@@ -484,7 +484,7 @@ class Cluster:
         Args:
             name: The resource's name.
         """
-        return Set(self._client.resource(name, "set"))
+        return Set(self._builtin(name, "set"))
 
     def counter_map(self, name: str) -> CounterMap:
         """Return the named map of counters.
@@ -492,7 +492,7 @@ class Cluster:
         Args:
             name: The resource's name.
         """
-        return CounterMap(self._client.resource(name, "counter_map"))
+        return CounterMap(self._builtin(name, "counter_map"))
 
     def registry(self, name: str) -> Registry:
         """Return the named service registry.
@@ -500,7 +500,7 @@ class Cluster:
         Args:
             name: The resource's name.
         """
-        return Registry(self._client.resource(name, "registry"))
+        return Registry(self._builtin(name, "registry"))
 
     def id_generator(self, name: str, *, block: int = 1) -> IdGenerator:
         """Return the named generator of unique IDs.
@@ -509,7 +509,7 @@ class Cluster:
             name: The resource's name.
             block: Number of IDs to reserve with each request to the cluster.
         """
-        return IdGenerator(self._client.resource(name, "id_generator"), block=block)
+        return IdGenerator(self._builtin(name, "id_generator"), block=block)
 
     def rate_limiter(
         self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
@@ -523,7 +523,7 @@ class Cluster:
             burst: Maximum number of permits available at once. The default is `rate`.
         """
         config = RateLimiter.configuration(rate, per, burst)
-        return RateLimiter(self._client.resource(name, "rate_limiter", config=config))
+        return RateLimiter(self._builtin(name, "rate_limiter", config=config))
 
     @overload
     def queue(
@@ -570,7 +570,7 @@ class Cluster:
                 doubles with each attempt.
         """
         config = Queue.configuration(size, attempts)
-        resource = self._client.resource(name, "queue", config=config)
+        resource = self._builtin(name, "queue", config=config)
         return Queue(resource, type, codec=codec, retry_delay=retry_delay)
 
     def schedule(
@@ -601,7 +601,7 @@ class Cluster:
                 f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
             )
         occurrences = Every(every) if every is not None else cron and Cron(cron, timezone)
-        return Schedule(self._client.resource(name, "schedule"), occurrences or None)
+        return Schedule(self._builtin(name, "schedule"), occurrences or None)
 
     @overload
     def topic(
@@ -638,7 +638,7 @@ class Cluster:
             **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
         """
         config = Topic.configuration(**retention)
-        return Topic(self._client.resource(name, "topic", config=config), type, codec=codec)
+        return Topic(self._builtin(name, "topic", config=config), type, codec=codec)
 
     def locks(
         self,
@@ -766,6 +766,17 @@ class Cluster:
             return call
 
         return decorate
+
+    def _builtin(
+        self, name: str, type_name: str, config: Mapping[str, object] | None = None
+    ) -> ResourceHandle:
+        for machine in self._machines:
+            if machine.type_name == type_name and not machine.__module__.startswith("folkmoot."):
+                raise UsageError(
+                    f"The built-in {type_name} is unavailable because {machine.__name__} has its "
+                    f"type_name. Use cluster.resource({machine.__name__}, {name!r})."
+                )
+        return self._client.resource(name, type_name, config=config)
 
     def resource(
         self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None

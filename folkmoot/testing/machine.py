@@ -24,8 +24,8 @@ from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.errors import CommandError
 from folkmoot.core.state.answers import carry
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import OF_SERVERS, wrong_kind
-from folkmoot.core.state.machine import Machine, Retention
+from folkmoot.core.state.events import wrong_kind
+from folkmoot.core.state.machine import Machine, Retention, hooks_of
 from folkmoot.testing.machine_log import MachineLog
 from folkmoot.transport.codec import pack, unpack
 
@@ -187,10 +187,10 @@ class MachineHarness:
         """
         self.index += 1
         self.session = 0
-        self.machine.session_offered(self, session)
+        hooks_of(self.machine).session_offered(self, session)
         self.index += 1
         self.session = heir
-        self.machine.hand_over(self, session, heir, self.time + 50)
+        hooks_of(self.machine).hand_over(self, session, heir, self.time + 50)
 
     def cut(self, session: int) -> bool:
         """Remove a session's subscriptions, as a server does for a slow reader.
@@ -256,7 +256,7 @@ class MachineHarness:
         self, sessions: int | Iterable[int], kind: str, payload: Any = None, *, keep: bool = False
     ) -> None:
         """Enter an event for each that lives."""
-        if not isinstance(kind, str) or kind in OF_SERVERS:  # type: ignore[redundant-expr]
+        if not isinstance(kind, str):
             raise wrong_kind(kind)
         for session in [sessions] if isinstance(sessions, int) else sessions:
             if session not in self.ended:
@@ -390,12 +390,12 @@ class MachineTwins:
 
     def ask_as_servers_do(self, session: int, number: int) -> None:
         """Compare what both say of a session, and of a number that may be a token or a request."""
-        self._same("owned_by", lambda one: one.machine.owned_by(session))
-        self._same("watches_of", lambda one: one.machine.watches_of(session))
-        self._same("keeps_open", lambda one: one.machine.keeps_open(one, session))
-        self._same("has_claim", lambda one: one.machine.has_claim(session, number))
+        self._same("owned_by", lambda one: hooks_of(one.machine).owned_by(session))
+        self._same("watches_of", lambda one: hooks_of(one.machine).watches_of(session))
+        self._same("keeps_open", lambda one: hooks_of(one.machine).keeps_open(one, session))
+        self._same("has_claim", lambda one: hooks_of(one.machine).has_claim(session, number))
         self._same("holds_grant", lambda one: one.machine.holds_grant(number))
-        self._same("count_claims", lambda one: one.machine.count_claims())
+        self._same("count_claims", lambda one: hooks_of(one.machine).count_claims())
         self._same("idle", lambda one: one.machine.idle())
 
     def _same(self, what: str, call: Callable[[MachineHarness], Any]) -> Any:
@@ -439,8 +439,10 @@ class MachineTwins:
         """Return the events of both since the last time, and compare all that they are."""
         restored, continued, which = self.restored, self.continued, self._which
         assert restored.digest() == continued.digest(), f"{which}, it is another one"
-        stored = restored.machine.stored_bytes
-        assert stored == continued.machine.stored_bytes, f"{which}, it counts {stored} bytes"
+        stored = hooks_of(restored.machine).stored_bytes
+        assert stored == hooks_of(continued.machine).stored_bytes, (
+            f"{which}, it counts {stored} bytes"
+        )
         events = continued.take()
         assert restored.take() == events, f"{which}, it tells something else"
         return events
@@ -606,7 +608,7 @@ def _fits(machine: Machine, name: str, args: list[Any]) -> bool:
 def _check_idle(harness: MachineHarness) -> None:
     """Servers forget a machine that is idle, so it must be like a new one."""
     machine = harness.machine
-    if machine.idle() and not machine.stays_until:  # else its numbers follow the log's
+    if machine.idle() and not hooks_of(machine).stays_until:  # else its numbers follow the log's
         state = machine.snapshot()
         assert pack(state) == pack(harness.kind(harness.config).snapshot()), (
             f"it says that it is idle (is_empty), so a server would forget this: {state}"
