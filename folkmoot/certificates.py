@@ -68,7 +68,7 @@ def make_authority(directory: Path, cluster: str, days: int = AUTHORITY_DAYS) ->
     """Make a cluster's authority. Its key can make anybody a server: keep it off the servers."""
     check_name(cluster, "cluster")
     if (directory / AUTHORITY_KEY).exists():
-        raise UsageError(f"{directory / AUTHORITY_KEY} is there already: name another directory")
+        raise UsageError(f"{directory / AUTHORITY_KEY} already exists: choose another directory")
     key = ec.generate_private_key(ec.SECP256R1())
     extensions = [
         x509.BasicConstraints(ca=True, path_length=0),
@@ -90,13 +90,13 @@ def issue(
     `hosts` are the names and addresses by which browsers reach a server.
     """
     if hosts and role != "node":
-        raise UsageError("only a server has host names: leave out --host")
+        raise UsageError("--host applies only to server certificates")
     check_name(name, role)
     signer = _read_authority(authority)
     cluster = _holder(signer.certificate).cluster
     left = signer.certificate.not_valid_after_utc - _now()
     if left < timedelta(days=1):
-        raise UsageError(f"the authority in {authority} ends within a day: make a new one")
+        raise UsageError(f"the CA in {authority} expires within a day: create a new one")
     key = ec.generate_private_key(ec.SECP256R1())
     uri = f"folkmoot://{cluster}/{role}/{name}"
     names = [_host(one) for one in (SERVER_NAME, *hosts)] if role == "node" else []
@@ -127,14 +127,16 @@ def show(path: Path) -> Holder:
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from None
     except (ValueError, x509.ExtensionNotFound):
-        raise UsageError(f"{path} is no certificate of a cluster") from None
+        raise UsageError(f"{path} is not a Folkmoot certificate") from None
 
 
 def _host(text: str) -> x509.GeneralName:
     with suppress(ValueError):
         return x509.IPAddress(ip_address(text))
     if not re.fullmatch(r"[\w-]+(\.[\w-]+)*", text, re.ASCII):
-        raise UsageError(f"{text!r} is no host: write a name or an IP address, without a port")
+        raise UsageError(
+            f"{text!r} is not a valid host: use a name or an IP address, without a port"
+        )
     return x509.DNSName(text)
 
 
@@ -157,7 +159,8 @@ def _read_authority(directory: Path) -> Signer:
         key = load_pem_private_key((directory / AUTHORITY_KEY).read_bytes(), None)
     except FileNotFoundError as error:
         raise UsageError(
-            f"there is no {error.filename}: make the cluster's authority with `folkmoot certs init`"
+            f"{error.filename} does not exist: create the certificate authority with `folkmoot "
+            "certs init`"
         ) from None
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(f"the authority in {directory} cannot be read: {error}") from None
@@ -167,8 +170,8 @@ def _read_authority(directory: Path) -> Signer:
         if certificate.public_key() == key.public_key():
             return Signer(certificate, key)
     raise ConfigError(
-        f"{directory / AUTHORITY_KEY} is the key of no authority in {AUTHORITY}: name the folder "
-        "of the present authority"
+        f"{directory / AUTHORITY_KEY} does not match any CA in {AUTHORITY}: specify the directory "
+        "of the current CA"
     )
 
 

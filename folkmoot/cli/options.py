@@ -299,7 +299,8 @@ def write_options(
     formatter: click.HelpFormatter,
 ) -> None:
     """Write two lists of options: what this command alone takes, and what all take."""
-    own = [parameter for parameter in command.get_params(ctx) if parameter not in common]
+    options = [one for one in command.get_params(ctx) if isinstance(one, click.Option)]
+    own = [option for option in options if option not in common]
     for heading, parameters in (("Options", own), ("Common options", common)):
         records = [record for parameter in parameters if (record := parameter.get_help_record(ctx))]
         if records:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -120,15 +121,31 @@ def recover(
     options.applied = "yes"
     held_s = max((one.timeout_ms / 1000 for one in restored.state.sessions), default=0.0)
     _tell(options, to or directory, kept, saved.left_out, held_s)
-    options.notice(f"start it: folkmoot server --data-dir {to or directory} --address {address}")
+    options.notice(f"start it: {_start_command(to or directory, address, config, machines)}")
     return ExitCode.OK
+
+
+def _start_command(
+    directory: Path, address: str, config: NodeConfig, machines: Sequence[str]
+) -> str:
+    """Return the command line that starts the recovered member."""
+    words = ["folkmoot", "server", "--data-dir", str(directory), "--address", address]
+    if config.tls.directory:  # a placeholder, because `recover` also accepts a client certificate
+        words += ["--tls", "SERVER_CERT_DIR"]
+    elif config.tls.insecure:
+        words.append("--insecure")
+    if config.storage.keyring:
+        words += ["--set", f"storage.keyring={config.storage.keyring}"]
+    for machine in machines:
+        words += ["--machine", machine]
+    return shlex.join(words)
 
 
 def _tell(
     options: Options, directory: Path, kept: Path, left_out: Sequence[str], held_s: float
 ) -> None:
     data = {"directory": str(directory), "before": str(kept), "left_out": list(left_out)}
-    text = f"{directory} is the first member of a new cluster; what was there is in {kept}"
+    text = f"{directory} is the first member of a new cluster; the old data is in {kept}"
     options.out.show(data, text if options.out.is_terminal else f"{directory}\t{kept}")
     for left in left_out:
         options.notice(f"left out: {left}")

@@ -187,7 +187,10 @@ def test_one_member_that_is_left_begins_a_new_cluster(operator: Operator) -> Non
     command = "recover", str(machines.directory / "3"), "--address", operator.address(3)
     assert operator.run(*command, "--yes").code == ExitCode.USAGE, "it must be said in full"
     asked = operator.run(*command, "--force-new-cluster")
-    assert (asked.code, "what only the others had is lost" in asked.err) == (ExitCode.USAGE, True)
+    assert (asked.code, "only the other members stored are lost" in asked.err) == (
+        ExitCode.USAGE,
+        True,
+    )
     done = operator.does(*command, "--force-new-cluster", "--yes")
     assert Path(done.rows[0][1]).is_dir(), "what was there is kept"
     machines.start(3)

@@ -32,4 +32,4 @@ def test_it_is_told_to_join_and_not_warned_afterwards(monkeypatch: pytest.Monkey
         server.kill()
         server.start()
         until(lambda: is_whole(cluster))
-        assert "a cluster of its own" not in server.log_path.read_text()
+        assert "a separate cluster" not in server.log_path.read_text()

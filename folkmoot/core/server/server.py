@@ -208,7 +208,7 @@ class Server:
             if config.join.replaces or not config.join.votes:
                 raise ConfigError(
                     "--replaces and --reader (join.replaces, join.votes) need --join: without it "
-                    "this server would begin a cluster of its own"
+                    "this server would create a separate cluster"
                 )
             return founded_alone(identity) if config.is_embedded else identity
         # Who joined later may have an id that no list of first members has.
@@ -298,8 +298,9 @@ class Server:
         others = sorted(present.members.keys() - {config.node_id})
         if config.is_embedded and others:
             raise ConfigError(
-                f"{config.data_dir} is that of member {config.node_id} of a cluster, whose others "
-                f"are {others}: run it with `folkmoot server`, and open the cluster by address"
+                f"{config.data_dir} belongs to member {config.node_id} of a cluster whose other "
+                f"members are {others}: run it with `folkmoot server`, and open the cluster by "
+                "address"
             )
 
     async def _prepare_migration(self, store: LogStore) -> None:
@@ -342,15 +343,15 @@ class Server:
         given = {member.node_id: (member.peer_address, member.client_address) for member in members}
         if given and known != given:
             log.info(
-                "of the list of members only this server's own addresses count any more: it says "
-                "%s, and they are %s",
+                "the configured member list is outdated, and only this server's addresses are "
+                "used: it lists %s, but the members are %s",
                 *(given, known),
             )
         kept = replicated_limits(self.replica.config.limits)
         for name, (given_value, value) in differing(self.config.limits, kept).items():
             log.warning(
-                "limits.%s = %d is ignored: this cluster began with %d and keeps to that; "
-                "another one needs a new cluster, made of a backup",
+                "limits.%s = %d is ignored: this cluster was created with %d; to change it, "
+                "restore a backup into a new cluster",
                 *(name, given_value, value),
             )
 
@@ -360,8 +361,8 @@ class Server:
         others = [one.client_address for i, one in members.items() if i != config.node_id]
         if others and not (self._lists_others or config.join.addresses or config.is_embedded):
             log.warning(
-                "if its data directory was lost or not mounted, this server would begin a cluster "
-                "of its own: add --join %s to its command",
+                "if its data directory was lost or not mounted, this server would create a "
+                "separate cluster: add --join %s to its command",
                 ",".join(others),
             )
 
@@ -419,8 +420,8 @@ class Server:
         if room < wanted:
             self.replica.connections_max = room
             log.warning(
-                "%d clients may connect, not %d (limits.connections_max): more open files are not "
-                "allowed to this process; raise that limit (ulimit -n, LimitNOFILE)",
+                "%d clients may connect, not %d (limits.connections_max): the open file limit is "
+                "too low; raise it (ulimit -n, LimitNOFILE)",
                 *(room, wanted),
             )
 
