@@ -31,7 +31,12 @@ def anyio_backend() -> str:
 @pytest.fixture(params=ARCHIVES)
 def expected(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     """Unpack a release's files, and return what it read of them itself."""
-    return extract(request.param, tmp_path)
+    found = extract(request.param, tmp_path)
+    if request.param == "b0092ac6":  # it listed cursors by name; releases list them oldest first
+        for store in found.values():
+            for data in store["data"].values():
+                data["cursors"].sort(key=lambda cursor: ["reader", "idle"].index(cursor[0]))
+    return found
 
 
 def lay_out(directory: Path, count: int) -> LocalCluster:
