@@ -279,7 +279,7 @@ class CliGroup(click.Group):
         """Find the command that is meant, or say which one may have been. `help` is --help."""
         commands = self.list_commands(ctx)
         if args[:1] == ["help"]:
-            args = [*args[1:], "--help"]
+            args = ctx.args = [*args[1:], "--help"]  # older click versions reparse ctx.args
         is_known = not args or args[0] in commands or args[0].startswith("-")
         if not is_known and not ctx.resilient_parsing:
             near = command_meant(args[0], commands)
