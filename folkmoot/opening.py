@@ -106,9 +106,9 @@ def _config_of_environment() -> ClientConfig:
 def _warn_of_memory() -> None:
     """Say, once per process, that the program was not told where the cluster is."""
     logger.warning(
-        "folkmoot.open() was given no cluster, and %s is not set: this one lives in the memory of "
-        "this process, and its locks keep no other process out. Set %s (the command line looks at "
-        "127.0.0.1:7400 without it), or write open(%r) if that is meant",
+        "folkmoot.open() was called without a URL and %s is not set: using a private in-memory "
+        "cluster, whose locks do not exclude other processes. Set %s (the CLI defaults to "
+        "127.0.0.1:7400), or call open(%r) if this is intended",
         *(URL_VARIABLE, URL_VARIABLE, MEMORY),
         extra={"folkmoot_event": "memory"},
     )

@@ -30,7 +30,7 @@ class ConnectionReady:
 
     def run_out(self) -> None:
         """The caller's time has run out."""
-        text = f"no session within the timeout; {self._describe()}"
+        text = f"timed out waiting for a session; {self._describe()}"
         self.waiter.set_exception(OperationTimeout(text))
 
     def announce(self, state: ConnectionState, closed: Callable[[str], Exception]) -> None:
