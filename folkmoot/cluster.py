@@ -37,15 +37,19 @@ import attrs
 from folkmoot.background_task import BackgroundTask
 from folkmoot.core import loggers
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
+from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.client.stats import ClientStats, stats_of
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
-from folkmoot.core.errors import LockTimeout, OutcomeUnknown, ResourceDeleted, UsageError
+from folkmoot.core.errors import (
+    LockTimeout,
+    ResourceDeleted,
+    UsageError,
+)
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._options import Budget
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.barrier import Barrier
 from folkmoot.primitives.counter import Counter
@@ -866,7 +870,7 @@ class Cluster:
         from folkmoot.core.state.resource_directory import Directory
 
         directory, found, after = self._client.directory, Resources(), ""
-        left = Budget(timeout)
+        left = Deadline(timeout)
         while True:
             page = (prefix, after, _PAGE)
             rows, _ = await directory.query(Directory.list, *page, timeout=left.seconds())
@@ -891,7 +895,7 @@ class Cluster:
         from folkmoot.core.state.resource_directory import Directory
 
         check_name(name, self._client.limits.name_bytes_max)
-        directory, left = self._client.directory, Budget(timeout)
+        directory, left = self._client.directory, Deadline(timeout)
         row, _ = await directory.query(Directory.find, name, timeout=left.seconds())
         if row is None:
             return False
@@ -974,15 +978,10 @@ class Cluster:
 
     async def _ask(self, question: str, *args: object, timeout: Duration | None) -> dict[str, Any]:
         """Ask the connected server what changes nothing."""
-        left = Budget(timeout)
-        while True:
-            try:
-                answer = await self._client.admin(question, *args, timeout=left.seconds())
-            except OutcomeUnknown:  # the connection was lost: it only asks, so it may ask again
-                if left.seconds() == 0.0:
-                    raise
-            else:
-                return dict(answer)
+        client = self._client
+        left = Deadline(client.default_timeout_s if timeout is None else timeout)
+        retry = Retry(client, left, is_established=False)
+        return dict(await retry.run(lambda: client.admin(question, *args, timeout=left.seconds())))
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Another process gets what describes it, and opens a session of its own."""

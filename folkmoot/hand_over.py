@@ -27,13 +27,12 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
+from folkmoot.core.session.claim_states import GRANTED, Input, State
+from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import OFFERED_MAX, Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.core.usage_hints import instead
-from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._acquire import Claims, OpenClaim
-from folkmoot.primitives._guarded_grant import Ending, Holding
-from folkmoot.transport.backend import caller
+from folkmoot.primitives._claim import Claim
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
@@ -56,14 +55,14 @@ class HandOver:
         self._client = client
         self._within_ms = round(seconds(within, "within") * 1000)
         self._timeout_s = None if timeout is None else seconds(timeout)
-        self._kept: list[Holding] = []
-        self._waiting: list[OpenClaim] = []
+        self._kept: list[Claim] = []
+        self._waiting: list[Claim] = []
         """Those of tasks that wait for what they have not got."""
 
     async def __aenter__(self) -> str:
         """End the code that is guarded, and offer what it held; return the offer."""
         client = self._client
-        if client.guarding.get(caller()):
+        if client.enclosing_grants():
             raise UsageError("hand_over() waits for the code that locks guard: call it outside")
         if client.leaving is not None:
             raise UsageError("hand_over() was called before, and is under way")
@@ -94,31 +93,28 @@ class HandOver:
 
     async def _end_code(self) -> None:
         """Cancel what is guarded, and wait until it has ended."""
-        client = self._client
-        for listener in client.listeners:
-            if isinstance(listener, Claims):
-                self._waiting += listener.suspend()
-        held = [one for one in client.guards if isinstance(one, Holding) and not one.released]
-        self._kept = [one for one in held if one.words.outlives_its_client]
-        if len({one.resource for one in self._kept}) > OFFERED_MAX:
+        claims = [one for one in self._client.requests.all() if isinstance(one, Claim)]
+        self._waiting = [one for one in claims if not one.decided.done]
+        for claim in self._waiting:  # their tasks keep waiting until the hand-over is decided
+            claim.apply(Input.GIVE_UP)
+        held = [one for one in claims if one.state in GRANTED]
+        kept = [one for one in held if one.kind.outlives_its_client]
+        if len({one.resource for one in kept}) > OFFERED_MAX:
             raise UsageError(f"so many locks are held: {OFFERED_MAX} can be handed over")
-        running = [one for one in held if one.task is not None]
-        for holding in running:
-            holding.body_over = Waiter()
-        for holding in held:
-            if holding.words.outlives_its_client:
-                holding.keep(Ending(HANDED_OVER))
-            elif holding.task is not None:
-                holding.revoke(Ending(HANDED_OVER))
-            else:  # not released: for a job that would say that it is done
-                holding.send_withdraw()
-                holding.lose(Ending(HANDED_OVER))
-        with anyio.move_on_after(self._timeout_s) as scope:
-            for holding in running:
-                assert holding.body_over is not None, "it was made above"
-                await holding.body_over.wait()
-        if scope.cancelled_caught:
-            late = next(one for one in running if one.body_over and not one.body_over.done)
+        self._kept = kept
+        for claim in held:
+            if claim.kind.outlives_its_client:
+                claim.apply(Input.KEEP, Ending(HANDED_OVER))
+            elif claim.owner is not None:
+                claim.revoke(Ending(HANDED_OVER))
+            else:  # lost rather than released, so that acknowledging a job raises
+                self._client.requests.cancel(claim)
+                claim.apply(Input.END, Ending(HANDED_OVER))
+        with anyio.move_on_after(self._timeout_s):
+            for claim in held:
+                await claim.wait_left()
+        late = next((one for one in held if one.owner is not None), None)
+        if late is not None:
             raise OperationTimeout(
                 f"nothing is handed over: the code under {late.title} has not ended in time. Its "
                 "lock is given back when it does, the others now"
@@ -127,7 +123,7 @@ class HandOver:
     async def _offer(self, session_id: int) -> str:
         """Have the cluster keep it for whoever knows a secret."""
         client, secret = self._client, secrets.token_bytes(16)
-        kept = [one for one in self._kept if one.counts]
+        kept = [one for one in self._kept if one.state is State.KEPT]
         ids = sorted({one.resource.resource_id for one in kept})
         digest = hashlib.sha256(secret).digest()
         client.leave_all_but(set(ids))  # as the offer does
@@ -141,28 +137,29 @@ class HandOver:
     def _stay(self) -> None:
         """Go on as before: nothing was offered. What was cancelled is given back."""
         leaving, self._client.leaving = self._client.leaving, None
-        for holding in self._kept:
-            holding.keep_no_more(Ending(FAILED))
+        for claim in self._kept:
+            claim.apply(Input.KEEP_FAILED, Ending(FAILED))
         for claim in self._waiting:
-            text = f"{claim.holding.title} was withdrawn, and can be asked for again"
-            claim.waiter.set_exception(Unavailable(text))
+            text = f"{claim.title} was withdrawn, and can be asked for again"
+            claim.decided.set_exception(Unavailable(text))
         assert leaving is not None, "it was set when this began"
         leaving.set()
 
     async def _give_up(self) -> None:
         """Close the session, so that all is free: nobody has the offer."""
-        for holding in self._kept:
-            holding.ending = Ending(FAILED)
+        for claim in self._kept:
+            claim.apply(Input.END_SESSION)
+            claim.apply(Input.KEEP_FAILED, Ending(FAILED))
         with anyio.CancelScope(shield=True):
             await self._client.leave()
         self._end("its locks could not be handed over, and are given back")
 
     def _end(self, why: str) -> None:
         client = self._client
-        for holding in self._kept:
-            holding.lose(Ending(HANDED_OVER))
+        for claim in self._kept:
+            claim.apply(Input.END_SESSION, Ending(HANDED_OVER))
         for claim in self._waiting:
-            claim.waiter.set_exception(ClosedError(f"this client has ended: {why}"))
+            claim.decided.set_exception(ClosedError(f"this client has ended: {why}"))
         client.end(why)
         assert client.leaving is not None, "it is set while this is entered"
         client.leaving.set()

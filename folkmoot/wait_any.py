@@ -18,7 +18,6 @@ import anyio
 import attrs
 
 from folkmoot.core.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
-from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -27,7 +26,6 @@ from folkmoot.core.errors import (
     UsageError,
     WouldBlock,
 )
-from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives._guarded_grant import Grant
@@ -86,7 +84,7 @@ class _Way:
 
 def _check_apart(ways: Sequence[_Way]) -> None:
     """Raise UsageError where one claim would stand behind another one of the same choice."""
-    claimed = [way.proxy for way in ways if hasattr(way.proxy, "_claims")]
+    claimed = [way.proxy for way in ways if hasattr(way.proxy, "_words")]
     counts = Counter((type(proxy), proxy.name) for proxy in claimed)
     for proxy in claimed:
         if counts[type(proxy), proxy.name] > 1:
@@ -131,32 +129,6 @@ class _Race:
         self.tasks.cancel_scope.cancel()
 
 
-@attrs.define(eq=False)
-class _ChoiceEnd:
-    """Says that a choice is over, once its withdrawals are applied or their session has ended.
-
-    To issue that behind them is not enough:
-
-        1. A is granted; B is withdrawn    that misses B, which was deleted and made anew
-        2. the choice is over              the server takes that
-        3. B becomes free                  it is granted as well
-        4. the withdrawal is repeated
-    """
-
-    client: Client
-    choice: int
-    withdrawals: list[Call[Any]]
-    done: bool = False
-
-    def run_out(self) -> None:
-        """Say it now, or look again later: the caller of `wait_any` does not wait for this."""
-        self.done = all(call.done for call in self.withdrawals)
-        if self.done:
-            self.client.directory.insist(Directory.choice_over, self.choice)
-        else:
-            self.client.expire_after(self, PAUSE_S)
-
-
 async def wait_any(
     client: Client, what: Sequence[Proxy | Wait], timeout: Duration | None
 ) -> tuple[int, Any]:
@@ -171,7 +143,7 @@ async def wait_any(
             "limit: let fewer tasks wait at a time, or open another one"
         )
     choice = next(number for number in client.numbers if number not in client.open_choices)
-    client.open_choices[choice] = []
+    client.open_choices.add(choice)
     who, chosen = ON_BEHALF_OF.set(caller()), CHOICE.set(choice << NUMBER_BITS)
     race = _Race([way.wait for way in ways], timeout, left=len(ways))
     try:
@@ -184,7 +156,8 @@ async def wait_any(
     finally:
         CHOICE.reset(chosen)
         ON_BEHALF_OF.reset(who)
-        _ChoiceEnd(client, choice, client.open_choices.pop(choice)).run_out()
+        client.open_choices.remove(choice)
+        client.directory.undo(Directory.choice_over, choice)  # in order, after the withdrawals
     if race.error is not None:
         if race.first is not None:
             await _put_back(race.first[1])

@@ -172,8 +172,7 @@ HELD_BY = {
     "UncancelledTasks": "tests/transport/test_links.py",
     "Waiters": "tests/primitives/test_counter_machine.py",
     # Of proxies.
-    "Claims": "tests/primitives/test_acquire.py",
-    "Holding": "tests/primitives/test_guarded_grant.py",
+    "Claim": "tests/primitives/test_guarded_grant.py",
     "Watch": _WATCHES,
     "Subscription": "tests/primitives/test_topic.py",
     "_Race": "tests/testing/test_wait_any.py",

@@ -9,7 +9,7 @@ until the client says that nothing of them waits any more.
     2. latch B, request 1<<32 | 8      it waits
     3. A is free                       the session has made choice 1, and is granted A
     4. B is at 0                       it is passed over: choice 1 was made
-    5. the client withdraws request 8, and once that is applied says that choice 1 is over
+    5. the client withdraws request 8, and then says that choice 1 is over
 """
 
 from __future__ import annotations

@@ -476,6 +476,11 @@ class ClientConfig:
     name: str = attrs.field(default="", validator=_text)
     """Client name shown by `describe()` and `status`. Defaults to the host name, program and
     process id."""
+    operation_timeout_s: float = _number(0.0, 0.0, 86_400)
+    """The default timeout of each request. 0 means no limit.
+
+    It does not limit waits for a lock, leadership, job or event.
+    """
     connect_timeout_s: float = _number(2.0, 0.01, 600)
     """Timeout for one connection attempt to one address."""
     reconnect_delay_s: float = _number(0.02, 0.0, 60)

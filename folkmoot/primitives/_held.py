@@ -11,24 +11,26 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from itertools import chain
 from types import FrameType, TracebackType
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack
-from weakref import WeakKeyDictionary
 
 import attrs
 
+from folkmoot.core.client.blocks import Statements
 from folkmoot.core.errors import GrantLost, NotHeld, OperationTimeout, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import left_elsewhere
 from folkmoot.primitives import _held_machine
-from folkmoot.primitives._acquire import OpenClaim, claims_of
-from folkmoot.primitives._guarded_grant import Grant, Guarded, Holding, Words
+from folkmoot.primitives._acquire import (
+    Acquisition,
+    held_by_caller,
+)
+from folkmoot.primitives._claim import Claim, ClaimKind
+from folkmoot.primitives._guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives._held_machine import HeldMachine, HeldState, SharedMachine
 from folkmoot.primitives._options import ReadOptions, time_to_live
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
-from folkmoot.transport.backend import running_task
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -127,21 +129,17 @@ def held_words(
     token: Callable[[Any], int] = int,
     *,
     is_exclusive: bool = True,
-) -> Words:
+) -> ClaimKind:
     """Return the words of something that a HeldMachine keeps."""
     ends = HeldMachine.withdraw, HeldMachine.release
-    words = Words(name, lost, timeout, token, *ends, is_exclusive=is_exclusive)
+    words = ClaimKind(name, lost, timeout, token, *ends, is_exclusive=is_exclusive)
     return attrs.evolve(words, outlives_its_client=True)
 
 
 class Held(Proxy):
     """What all have in common of which clients hold a part."""
 
-    _words: ClassVar[Words]
-
-    def __init__(self, resource: ResourceHandle) -> None:
-        super().__init__(resource)
-        self._claims = claims_of(resource)
+    _words: ClassVar[ClaimKind]
 
     async def release(self, grant: Grant | None = None) -> None:
         """Give a grant back, as `grant.release()` does; None: what this task has acquired.
@@ -166,20 +164,17 @@ class Held(Proxy):
 
     def _grant(self, grant: Grant | None) -> Grant:
         if grant is None:
-            holding = self._claims.held_by_caller()
-            if holding is None:
+            claim = held_by_caller(self._resource)
+            if claim is None:
                 raise NotHeld(f"this task or thread does not hold {self!r}: was it lost?")
-            return Grant(holding)
+            return Grant(claim)
         given: object = grant  # whatever its type says
         if not isinstance(given, Grant) or not given.is_of(self._resource):
             raise UsageError(f"{grant!r} is no grant of {self!r}")
         return grant
 
-    def _begin(self, timeout: Duration | None, part: int = 1) -> OpenClaim:
-        """Begin to make a claim, which is to be asked for."""
-        holding = Holding(self._resource, self._claims, self._words)
-        holding.part = part
-        return self._claims.begin(holding, timeout)
+    def _new_claim(self, part: int = 1) -> Claim:
+        return Claim(self._resource, self._words, part=part)
 
     async def _obtain(
         self,
@@ -189,12 +184,11 @@ class Held(Proxy):
         part: int = 1,
     ) -> Grant:
         """Claim a part by a command that takes (request, timeout_ms, *args), and wait for it."""
-        resource, holding = self._resource, Holding(self._resource, self._claims, self._words)
-        holding.part = part
-        await self._claims.obtain(
-            holding, timeout, lambda ms: resource.send(operation, holding.request, ms, *args)
+        resource, claim = self._resource, self._new_claim(part)
+        await Acquisition(claim, timeout).obtain(
+            lambda ms: resource.send(operation, claim.key, ms, *args)
         )
-        return Grant(holding)
+        return Grant(claim)
 
     def _hold(
         self,
@@ -246,7 +240,8 @@ class Entered(Held):
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource)
-        self._entered: WeakKeyDictionary[Any, list[_Statement]] = WeakKeyDictionary()
+        self._statements = Statements[object]()
+        self._entered: dict[object, Guarded[Grant]] = {}
 
     def hold(self) -> Guarded[Grant]:
         """Return what `async with` enters."""
@@ -255,7 +250,8 @@ class Entered(Held):
     async def __aenter__(self) -> Grant:
         guarded, frame = self.hold(), _calling_frame()
         grant = await guarded.__aenter__()
-        self._entered.setdefault(running_task(), []).append((frame, guarded))
+        self._statements.add(claim_of(grant), frame)
+        self._entered[claim_of(grant)] = guarded
         return grant
 
     async def __aexit__(
@@ -264,31 +260,10 @@ class Entered(Held):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        task, position = self._find(_calling_frame())
-        mine = self._entered.get(task)
-        if not mine:
+        claim = self._statements.take(_calling_frame(), self._client.guarding.enclosing())
+        if claim is None:
             raise left_elsewhere(f"{self!r}") from error
-        _, guarded = mine.pop(position)
-        if not mine:
-            del self._entered[task]
-        return await guarded.__aexit__(kind, error, trace)
-
-    def _find(self, frame: FrameType | None) -> tuple[object, int]:
-        """Return the task that has entered what this code leaves, and its position there.
-
-        asyncio closes a generator that was given up in another task, so the code counts first. An
-        exit stack leaves from other code than it has entered from: then it is this task's last.
-        """
-        me = running_task()
-        for task in chain([me], self._entered):
-            for position, (entered, _) in reversed([*enumerate(self._entered.get(task, ()))]):
-                if entered is frame:
-                    return task, position
-        return me, -1
-
-
-_Statement = tuple[FrameType | None, Guarded[Grant]]
-"""An `async with`: the code that has entered it, and what it holds."""
+        return await self._entered.pop(claim).__aexit__(kind, error, trace)
 
 
 def _calling_frame() -> FrameType | None:

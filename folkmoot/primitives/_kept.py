@@ -10,23 +10,22 @@ from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
-from weakref import WeakKeyDictionary
 
 import anyio
 
-from folkmoot.core.client.resource import Call, Insistent
+from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline
+from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     ClosedError,
-    CommandError,
     ConditionFailed,
     FolkmootError,
     SessionEnded,
     UsageError,
 )
-from folkmoot.core.session.events import LAST_EVENTS
-from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.core.session.requests import Request
+from folkmoot.core.session.retry import retry_delay
+from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives._modify_turns import turn
-from folkmoot.primitives._options import Budget
 from folkmoot.primitives._values import Values
 from folkmoot.primitives.group_machine import GroupMachine
 
@@ -35,11 +34,8 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 
-AGAIN_S = 1.0
 LOOK_S = 0.25
 """So often it looks whether a name is free."""
-LEAVE_S = 2.0
-"""So long a body's end waits for the cluster's word that others see it no more."""
 
 
 class Kept(Generic[V]):
@@ -62,7 +58,8 @@ class Kept(Generic[V]):
         self._request = 0
         self._timeout = timeout
         """So long it waits for a name that another has."""
-        self._rejoin: _Rejoin | None = None
+        self._member: _Member | None = None
+        """Its request, from the first successful join until the block ends."""
 
     @property
     def is_listed(self) -> bool:
@@ -71,9 +68,9 @@ class Kept(Generic[V]):
         After the loss of a session it is false until it has joined again, which it cannot while
         another has its name.
         """
-        rejoin = self._rejoin
-        is_there = rejoin is not None and rejoin.is_wanted and rejoin.is_listed
-        return is_there and not self._resource.client.is_overdue()
+        member = self._member
+        session_id = member.listed_in if member is not None and member.is_open else 0
+        return session_id != 0 and not self._resource.client.has_expired(session_id)
 
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the value, which others see. Watches hear Changed."""
@@ -81,37 +78,40 @@ class Kept(Generic[V]):
 
     async def _update(self, change: Callable[[V], V], timeout: Duration | None) -> None:
         """One at a time, so that none builds on one that then turns out not to be applied."""
-        left = Budget(timeout)
+        left = Deadline(timeout)
         async with turn(self._resource, self.name, left):
-            if self._rejoin is None or not self._rejoin.is_wanted:
+            member = self._member
+            if member is None:
                 raise UsageError(
                     f"{self!r} is not entered, or was left: use `async with ... as me`"
                 )
             before, value = (self._value, self._data), change(self._value)
             data = self._values.encode(self.name, value)
             call = self._resource.send(GroupMachine.join, self.name, data, self._request)
-            self._value, self._data = value, data
+            self._value, self._data, member.needs_undo = value, data, True
             try:
                 await call.wait(left.seconds())
             except BaseException as error:
                 if not call.sequence or getattr(error, "applied", None) == "no":
                     self._value, self._data = before
                 raise
-            self._rejoin.joined(call.session_id)
+            member.listed_in = call.session_id
 
     async def __aenter__(self) -> Self:
-        if self._rejoin is not None:
+        if self._request:
             raise UsageError(f"{self!r} was entered before: make a new one")
-        self._request = next(self._resource.client.numbers)
-        self._rejoin = _Rejoin(self._resource, self._args)
-        self._resource.listen(self._rejoin)
-        try:
-            self.name = await self._join_when_free(Budget(self._timeout))
-        except BaseException:
-            self._resource.unlisten(self._rejoin)
-            raise
-        self._rejoin.is_wanted = True
-        return self
+        self._request, left = next(self._resource.client.numbers), Deadline(self._timeout)
+        # A timeout of 0 does not wait for the name, but it does wait for the answer.
+        answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
+        while True:
+            try:
+                await self._join(answer_by)
+                return self
+            except ConditionFailed:
+                left_s = left.seconds()
+                if left_s == 0:
+                    raise
+            await anyio.sleep(LOOK_S if left_s is None else min(LOOK_S, left_s))
 
     async def __aexit__(
         self,
@@ -119,123 +119,102 @@ class Kept(Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        call = self._leave()
-        with anyio.move_on_after(LEAVE_S, shield=True), suppress(FolkmootError):
-            await call.wait()
+        member, self._member = self._member, None
+        if member is not None:
+            self._resource.client.requests.cancel(member)
+            if member.leaving is not None:
+                with anyio.CancelScope(shield=True), suppress(FolkmootError):
+                    await member.leaving.wait(LEAVE_S)
 
-    async def _join_when_free(self, left: Budget) -> str:
-        """Join, as soon as nobody has the name; return it."""
-        here = _HERE.setdefault(self._resource, set())
-        while True:
-            taken = ConditionFailed(f"this client is {self.name!r} already")
-            if self.name not in here:
-                try:
-                    return await self._join(here)
-                except ConditionFailed as error:
-                    taken = error
-            left_s = left.seconds()
-            if left_s == 0:
-                raise taken
-            await anyio.sleep(LOOK_S if left_s is None else min(LOOK_S, left_s))
-
-    async def _join(self, here: set[str]) -> str:
-        """Join, and note the name before anything is awaited: another task may want it as well."""
-        if self.name[-1:] not in ("", "/"):  # else the cluster makes one that nobody has
-            here.add(self.name)
+    async def _join(self, left: Deadline) -> None:
+        resource, requests = self._resource, self._resource.client.requests
+        is_named = self.name[-1:] not in ("", "/")  # otherwise the cluster generates a unique name
+        member = _Member(resource, self.name if is_named else self, self._args)
+        if member.key in requests.keys_of(resource):
+            raise ConditionFailed(f"this client is {self.name!r} already")
+        call = member.call = resource.send(GroupMachine.join, *self._args())
+        requests.add(member)
         try:
-            call = self._resource.send(GroupMachine.join, *self._args())
-            name, _ = await call.wait()
-        except CommandError:
-            here.discard(self.name)
-            raise
+            self.name, _ = await call.wait(left.seconds(at_least=LAST_ANSWER_S))
         except BaseException:
-            self._leave()
+            requests.cancel(member)
             raise
-        here.add(name)
-        assert self._rejoin is not None, "joined before it was entered"
-        self._rejoin.joined(call.session_id)
-        return name
+        requests.rekey(member, self.name)
+        member.listed_in, self._member = call.session_id, member
 
     def _args(self) -> tuple[str, bytes, int]:
         """What `join` is sent with."""
         return self.name, self._data, self._request
 
-    def _leave(self) -> Call[Any]:
-        """Remove it. It arrives, or the session ends, which removes it as well."""
-        if self._rejoin is not None:
-            self._rejoin.is_wanted = False
-            _HERE.get(self._resource, set()).discard(self.name)
-            self._resource.unlisten(self._rejoin)
-        return self._resource.insist(GroupMachine.leave, self.name, self._request)
-
     def __repr__(self) -> str:
         return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"
 
 
-_HERE: WeakKeyDictionary[ResourceHandle, set[str]] = WeakKeyDictionary()
-"""The names that this client has joined under, and not left."""
+class _Member(Request):
+    """A name in a group. After a lost session it joins again, until that succeeds."""
 
-
-class _Rejoin:
-    """Joins anew under the session that follows one that was lost. Called from its loop."""
+    reopens = True
+    resource: ResourceHandle
 
     def __init__(
-        self, resource: ResourceHandle, args: Callable[[], tuple[str, bytes, int]]
+        self, resource: ResourceHandle, key: object, args: Callable[[], tuple[str, bytes, int]]
     ) -> None:
-        self.resource = resource
+        self.resource, self.key = resource, key
         self.args = args
-        self.is_wanted = False
-        """From the first join that has succeeded until the body ends."""
-        self.is_listed = False
-        self.is_warned = False
-        self._is_lost = False
+        self.listed_in = 0
+        """The latest session in which a join succeeded."""
+        self.leaving: Call[Any] | None = None
 
-    def joined(self, session_id: int) -> None:
-        """A `join` of that session has succeeded."""
-        self.is_listed = not self._is_lost and session_id == self.resource.client.session_id
-        self.is_warned = False
+    @property
+    def is_relied_on(self) -> bool:
+        """Whether it has joined: members divide work among themselves."""
+        return self.listed_in != 0
 
-    def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Pass over what happens to others."""
-        if kind in LAST_EVENTS:
-            self.is_listed = False
+    def undo(self) -> None:
+        """Leave the group."""
+        name, _, request = self.args()
+        self.leaving = self.resource.undo(GroupMachine.leave, name, request)
 
-    def on_state(self, state: ConnectionState, cause: str) -> None:
-        """Join when there is another session."""
-        if state in (ConnectionState.EXPIRED, ConnectionState.CLOSED):
-            self._is_lost, self.is_listed = True, False
-        elif state is ConnectionState.CONNECTED and self._is_lost:
-            self._is_lost = False
-            if self.is_wanted:
-                _Joining(self).issue()
+    def on_new_session(self) -> None:
+        """Join again."""
+        if self.listed_in:
+            _Rejoin(self, 0).send()
 
 
-class _Joining(Insistent):
-    """A `join` that is sent until it succeeds: another may have the name, or the disk be full."""
+class _Rejoin(Call[Any]):
+    """One attempt to join again. No caller could handle an error, so all errors are retried."""
 
-    __slots__ = ("_rejoin",)
-    keeps_place = False  # its value may be that of an update which was refused along with it
+    __slots__ = ("_attempt", "_member")
 
-    def __init__(self, rejoin: _Rejoin) -> None:
-        super().__init__(rejoin.resource, GroupMachine.join, *rejoin.args())
-        self._rejoin = rejoin
+    def __init__(self, member: _Member, attempt: int) -> None:
+        super().__init__(member.resource, GroupMachine.join.__name__, member.args(), None)
+        self._member, self._attempt = member, attempt
+
+    def send(self) -> None:
+        """Queue it as the member's opening command."""
+        self._member.call = self
+        try:
+            self.resource.client.issue(self)
+        except FolkmootError as error:
+            self.error = error
+            self.finished()
 
     def finished(self) -> None:
-        """Try again later, unless it is done, or the session has ended."""
-        rejoin, resource = self._rejoin, self.resource
+        """Record the success, or schedule the next attempt."""
+        client = self.resource.client
         if self.error is None:
-            rejoin.joined(self.session_id)
+            self._member.listed_in = self.session_id
         elif not isinstance(self.error, SessionEnded | ClosedError):
-            resource.client.expire_after(self, AGAIN_S)
-            if not rejoin.is_warned:
-                rejoin.is_warned = True
-                where = f"{resource.type_name} {resource.name!r}"
-                resource.client.warn(
-                    f"{rejoin.args()[0]!r} has lost its session and cannot join {where} again: "
-                    f"{self.error}; it goes on trying"
+            delay_s = retry_delay(self.error, self._attempt, None, client.random.random())
+            client.expire_after(self, delay_s or 0.0)
+            if not self._attempt:
+                client.warn(
+                    f"{self._member.key!r} has lost its session and cannot join "
+                    f"{self.resource.type_name} {self.resource.name!r} again: {self.error}; "
+                    "retrying"
                 )
 
     def run_out(self) -> None:
-        """It is time to try again, if that is still wanted, and still the same session."""
-        if self._rejoin.is_wanted and self.resource.client.session_id == self.session_id:
-            _Joining(self._rejoin).issue()
+        """Make the next attempt, unless the member has left or lost another session."""
+        if self._member.is_open and self._member.call is self:
+            _Rejoin(self._member, self._attempt + 1).send()

@@ -15,8 +15,8 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import anyio
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import UsageError
-from folkmoot.primitives._options import Budget
 from folkmoot.transport.backend import caller
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ _HOLDERS: WeakKeyDictionary[anyio.Lock, object] = WeakKeyDictionary()
 
 
 @asynccontextmanager
-async def turn(resource: ResourceHandle, key: str, left: Budget) -> AsyncIterator[None]:
+async def turn(resource: ResourceHandle, key: str, left: Deadline) -> AsyncIterator[None]:
     """Be the only task of this client that changes the key: first come, first served."""
     resource.client.check_alone(f"modifying {resource.type_name} {resource.name!r}")
     turns = _TURNS.setdefault(resource, WeakValueDictionary())
@@ -59,7 +59,7 @@ async def turn(resource: ResourceHandle, key: str, left: Budget) -> AsyncIterato
         lock.release()
 
 
-async def back_off(resource: ResourceHandle, failures: int, begun: float, left: Budget) -> None:
+async def back_off(resource: ResourceHandle, failures: int, begun: float, left: Deadline) -> None:
     """Wait before the next attempt, after so many failures, the last of which was `begun` then."""
     longest_s = (anyio.current_time() - begun) * 2 ** min(failures, _DOUBLINGS_MAX)
     pause_s = resource.client.random.uniform(0, longest_s)

@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypedDict
-
-import anyio
+from typing import TypedDict
 
 from folkmoot.core.client.resource import Fence as Fence
-from folkmoot.core.errors import OperationTimeout, UsageError
+from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Consistency, Duration, seconds
-
-if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client
 
 
 class ReadOptions(TypedDict, total=False):
@@ -45,26 +38,3 @@ def time_to_live(ttl: Duration | None) -> int:
     if milliseconds == 0:
         raise UsageError(f"ttl={ttl!r}: seconds above zero are needed, or None")
     return max(1, round(milliseconds))
-
-
-class Budget:
-    """One caller's `timeout` that several steps share."""
-
-    __slots__ = ("_deadline",)
-
-    def __init__(self, timeout: Duration | None) -> None:
-        self._deadline = None if timeout is None else anyio.current_time() + seconds(timeout)
-
-    def seconds(self) -> float | None:
-        """Return what is left of it; None where there is no timeout."""
-        return None if self._deadline is None else max(0.0, self._deadline - anyio.current_time())
-
-    @contextmanager
-    def limit(self, message: str, client: Client) -> Iterator[None]:
-        """Cancel the body when it has run out; then OperationTimeout is raised, which says where
-        the client is connected as well.
-        """
-        with anyio.move_on_after(self.seconds()) as scope:
-            yield
-        if scope.cancelled_caught:
-            raise OperationTimeout(f"{message}; {client.describe_connection()}")

@@ -24,24 +24,22 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
-from weakref import WeakKeyDictionary, WeakSet
 
 import attrs
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
-    OutcomeUnknown,
-    SessionExpired,
-    StorageFull,
     UsageError,
 )
-from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
-from folkmoot.core.types import ConnectionState, Consistency, integer
+from folkmoot.core.session.requests import Ending
+from folkmoot.core.types import Consistency, integer
 from folkmoot.core.wakeup import Waiter
+from folkmoot.primitives._subscribe_request import SubscribeRequest
 from folkmoot.primitives._subscriptions import EVERYTHING
-from folkmoot.primitives._watch import Asking, unsubscribe
+from folkmoot.primitives._watch import Asking
 from folkmoot.primitives.topic_machine import TopicMachine
 
 if TYPE_CHECKING:
@@ -67,8 +65,22 @@ class Gap:
 Raw = tuple[int, int, bytes]
 """revision, log time (ms), message."""
 
-_OPEN: WeakKeyDictionary[ResourceHandle, WeakSet[Subscription[Any]]] = WeakKeyDictionary()
-"""Who reads which topic: the last one to leave ends the session's subscription."""
+
+class _MessagesRequest(SubscribeRequest):
+    """A subscription that passes its topic's events to the reader."""
+
+    receives_all_events = True
+
+    def __init__(self, resource: ResourceHandle, reader: Subscription[Any]) -> None:
+        super().__init__(resource, EVERYTHING, reader.cut, reader.end)
+        self._reader = reader
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Buffer a message, or note that the servers have dropped the subscription."""
+        if kind == "message":
+            self._reader.take(payload)
+        elif kind == "resync":
+            self._reader.cut()
 
 
 class Subscription(Generic[M]):
@@ -104,6 +116,7 @@ class Subscription(Generic[M]):
         self._end: FolkmootError | None = None
         self._waiter: Waiter[None] | None = None
         self._asking = Asking()
+        self._request: _MessagesRequest | None = None
 
     @property
     def position(self) -> int:
@@ -128,16 +141,15 @@ class Subscription(Generic[M]):
         if self._was_entered:
             raise UsageError(f"{self!r} was entered before: make a new one")
         self._was_entered = self._is_open = True
-        _OPEN.setdefault(self._resource, WeakSet()).add(self)
-        self._resource.listen(self)
+        client, self._request = self._resource.client, _MessagesRequest(self._resource, self)
+        client.requests.add(self._request)
+        retry = Retry(client, NO_DEADLINE, is_established=False)
         try:
             with self._asking.until_closed():
-                await self._begin()
+                await retry.run(self._begin)
                 if self._wants_retained:  # now: what goes from here on is missed, and told
-                    await self._catch_up()
-        except BaseException as error:
-            if isinstance(error, StorageFull):
-                self._finish(error)  # it was refused, so there is nothing to undo
+                    await retry.run(self._catch_up)
+        except BaseException:
             self.close()
             raise
         if not self._is_open:
@@ -149,14 +161,12 @@ class Subscription(Generic[M]):
 
     def close(self) -> None:
         """End it; a task that waits in it finds it exhausted. Does not wait. Idempotent."""
-        if not self._is_open:
+        request, self._request = self._request, None
+        if request is None:
             return
         self._is_open = False
         self._drop_buffer()
-        self._resource.unlisten(self)
-        others = _OPEN[self._resource]
-        others.discard(self)
-        unsubscribe(self._resource, EVERYTHING, self._end, lambda: not others)
+        self._resource.client.requests.cancel(request)
         self._asking.close()
         self._wake()
 
@@ -192,7 +202,7 @@ class Subscription(Generic[M]):
                 if self._end is not None:
                     raise self._end  # what is buffered lies behind a hole
                 with self._asking.until_closed():
-                    gap = await self._catch_up()
+                    gap = await Retry(self._resource.client, NO_DEADLINE).run(self._catch_up)
                     if gap is not None:
                         return gap
             elif self._buffer:
@@ -239,38 +249,22 @@ class Subscription(Generic[M]):
     async def _begin(self) -> None:
         """Subscribe: all messages after that come as events."""
         while self._is_cut:
+            if self._end is not None or self._request is None:
+                await checkpoint()  # `close` has cancelled this
+                raise self._end or ClosedError(f"{self!r} was closed")
             self._is_cut = False
             try:
-                self._since = await self._resource.command(TopicMachine.subscribe, *EVERYTHING)
-            except (SessionExpired, OutcomeUnknown):
-                # The session was lost on the way. The client opens another; in that, again.
-                self._is_cut = True
-                await checkpoint()
+                self._since = await self._request.subscribe()
             except BaseException:
                 self._is_cut = True
                 raise
         if self._position is None:
             self._position = self._since
 
-    # The resource's Listener: called from the session's loop.
+    # Called by its request, from the session's loop.
 
-    def on_event(self, index: int, kind: str, payload: object) -> None:
-        """Take a message; or note that the subscription, or the topic, is gone."""
-        if kind == "message":
-            self._take(payload)
-        elif kind == "resync":
-            self._cut()
-        elif kind in LAST_EVENTS:
-            self._finish(end_of_resource(kind, payload, index, f"{self!r} has ended"))
-
-    def on_state(self, state: ConnectionState, cause: str) -> None:
-        """Subscribe anew when the session is lost; end when the client is closed."""
-        if state is ConnectionState.EXPIRED:
-            self._cut()
-        elif state is ConnectionState.CLOSED:
-            self._finish(ClosedError(f"{self!r} has ended: the client is closed"))
-
-    def _take(self, raw: Any) -> None:
+    def take(self, raw: Any) -> None:
+        """Buffer a message, or fall behind if the buffer is full."""
         if self._is_cut or self._end is not None:
             return
         size_bytes = self._size_bytes + len(raw[2])
@@ -282,15 +276,16 @@ class Subscription(Generic[M]):
             self._size_bytes = size_bytes
         self._wake()
 
-    def _cut(self) -> None:
+    def cut(self) -> None:
+        """Subscribe again at the next read."""
         self._drop_buffer()
         self._is_cut = True
         self._wake()
 
-    def _finish(self, error: FolkmootError) -> None:
-        if self._end is None:
-            self._end = error
-            self._wake()
+    def end(self, ending: Ending) -> None:
+        """Raise an error once the buffer has been read."""
+        self._end = ending.error(f"{self!r} has ended")
+        self._wake()
 
     def _drop_buffer(self) -> None:
         self._buffer.clear()

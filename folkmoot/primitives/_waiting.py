@@ -5,38 +5,32 @@ The machine behind it is in `_waiting_machine.py`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import anyio
 import attrs
-from anyio.lowlevel import checkpoint
 
 from folkmoot.core.choice import next_request
+from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
-    ClosedError,
-    CommandError,
+    FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
     ResourceBroken,
     ResourceDeleted,
-    SessionExpired,
-    StorageFull,
 )
-from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
-from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.core.session.requests import Ending, Request
+from folkmoot.core.types import Duration
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._options import Budget
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._waiting_machine import WaitersState, WaitingMachine
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
-LAST_S = 1.0
-"""So much longer than its timeout a call may take, to learn whether it was counted."""
 Answer = tuple[Any, int]
 """What was waited for, and the revision at which it was so."""
 
@@ -60,108 +54,78 @@ class Waits:
         return found["waiting"], tuple(waiters), found["time"] / 1000
 
 
-class _Requests:
-    """The requests of one proxy that wait. It listens exactly while there is one.
+class _Wait(Request):
+    """One command that the cluster answers when its condition becomes true.
 
-    A race, and why nothing is lost or left behind:
-
-        1. the command is sent             the request is known here already
-        2. it becomes true                 "done" arrives, perhaps before the task has run
-        3. the task is cancelled           `withdraw` is sent, behind the command, whatever has
-                                           happened to either answer
-        3. or its time runs out            the same; but what had become true before counts, so that
-                                           nobody is told that he was not counted, and was
+    The condition may become true while the caller gives up. After a timeout that still counts, so
+    a party is never told that it was not counted when it was.
     """
+
+    resource: ResourceHandle
+    key: int
+    call: Call[Any]
 
     def __init__(
         self, resource: ResourceHandle, title: str, abandon: Callable[..., object]
     ) -> None:
-        self._resource = resource
+        client = self._client = resource.client
+        self.resource = resource
+        self.key = next_request(client.numbers, client.requests.keys_of(resource))
+        self.is_accepted = False
+        """Whether the cluster has confirmed the command."""
         self._title = title
         self._abandon = abandon
-        self._waiters: dict[int, Waiter[Answer]] = {}
+        self._result = Waiter[Answer]()
 
-    async def wait(
-        self, operation: Any, *args: object, left_s: float | None, on_taken: Callable[[], None]
-    ) -> Answer | None:
-        """Send a command that takes (request, *args), and wait for its answer.
-
-        None where it did not become true within `left_s`; 0 asks whether it is true.
-        `on_taken` is called when the cluster has said that it has the command.
-        """
-        self._resource.client.check_alone(f"to wait for {self._title}")
-        resource = self._resource
-        request = next_request(resource.client.numbers, self._waiters)
-        call, may_wait = resource.send(operation, request, *args), True
-        if not self._waiters:
-            resource.listen(self)
-        waiter = self._waiters[request] = Waiter[Answer]()
+    async def run(self, operation: Any, args: Sequence[object], left: Deadline) -> Answer | None:
+        """Send `operation(request, *args)` and return its answer, or None at the deadline."""
+        self._client.check_alone(f"to wait for {self._title}")
+        requests, left_s = self._client.requests, left.seconds()
+        call = self.call = self.resource.send(operation, self.key, *args)
+        requests.add(self)
         try:
             with anyio.move_on_after(left_s) as scope:
-                await call.waiter.wait()  # without giving it up when the time has run out
-                on_taken()
-                answer = await call.wait() or await waiter.wait()
+                await call.waiter.wait()  # unlike `call.wait`, a timeout does not give it up
+                self.is_accepted = True
+                answer = await call.wait() or await self._result.wait()
             if scope.cancelled_caught:
-                answer = await self._last_answer(call, request, waiter, asks=left_s == 0)
-            may_wait = False
-            return None if answer is None else (answer[0], answer[1])
-        except (CommandError, StorageFull, SessionExpired, OutcomeUnknown) as error:
-            # Without the session, or the resource, nothing waits.
-            deleted_at = error.data if isinstance(error, ResourceDeleted) else None  # of the event
-            may_wait = deleted_at is not None and call.outlives(deleted_at)
+                answer = await self._last_answer(is_query=left_s == 0)
+        except BaseException:
+            call.withdraw()
+            requests.cancel(self)
             raise
-        finally:
-            del self._waiters[request]
-            if not self._waiters:
-                resource.unlisten(self)
-            if may_wait and not call.withdraw():
-                self._withdraw(self._abandon, request)
+        requests.remove(self)
+        return None if answer is None else (answer[0], answer[1])
 
-    async def _last_answer(
-        self, call: Call[Any], request: int, waiter: Waiter[Answer], *, asks: bool
-    ) -> Answer | None:
-        """Withdraw a request whose time has run out; return its answer if it has one after all.
-
-        Raises OutcomeUnknown where nobody says so in time.
-        """
-        client = self._resource.client
-        if not asks and not call.waiter.done and client.core.pipeline.withdraw(call):
+    async def _last_answer(self, *, is_query: bool) -> Answer | None:
+        """Withdraw it after a timeout, and return its answer if that came first."""
+        client, call = self._client, self.call
+        if not is_query and not call.done and client.core.pipeline.withdraw(call):
             call.abandon()
             return None  # it was never sent
-        withdrawn = self._withdraw(WaitingMachine.withdraw, request)
-        with anyio.move_on_after(client.config.connect_timeout_s if asks else LAST_S) as scope:
+        withdrawal = self.resource.undo(WaitingMachine.withdraw, self.key)
+        limit_s = client.config.connect_timeout_s if is_query else LAST_ANSWER_S
+        with anyio.move_on_after(limit_s) as scope:
             with suppress(ResourceDeleted, ResourceBroken):  # it may have counted before that
-                if await withdrawn.wait():
+                if await withdrawal.wait():
                     return None
         if scope.cancelled_caught:
-            call.abandon()
-            self._withdraw(self._abandon, request)
             raise OutcomeUnknown(f"{self._title}: the cluster has not said whether this counted")
-        return await call.wait() or await waiter.wait() if waiter.done else await call.wait()
+        answer: Answer | None = await call.wait()
+        return await self._result.wait() if not answer and self._result.done else answer
 
-    def _withdraw(self, operation: Callable[..., object], request: int) -> Call[Any]:
-        call = self._resource.insist(operation, request)
-        self._resource.client.note_withdrawal(request, call)
-        return call
+    def undo(self) -> None:
+        """Abandon it, whether or not it has been answered."""
+        self.resource.undo(self._abandon, self.key)
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """Take the answer to a request, or the end of all."""
+        """Deliver its answer."""
         if kind == "done":
-            waiter = self._waiters.get(payload[0])
-            if waiter is not None:  # else: withdrawn, or another proxy's
-                waiter.set_result((payload[1], index))
-        elif kind in LAST_EVENTS:
-            for waiter in self._waiters.values():
-                waiter.set_exception(end_of_resource(kind, payload, index, self._title))
+            self._result.set_result((payload[1], index))
 
-    def on_state(self, state: ConnectionState, cause: str) -> None:
-        """End all that wait with the session."""
-        for waiter in self._waiters.values():
-            if state is ConnectionState.EXPIRED:
-                text = f"{self._title}: the session has ended while this waited: {cause}"
-                waiter.set_exception(SessionExpired(text))
-            elif state is ConnectionState.CLOSED:
-                waiter.set_exception(ClosedError(f"{self._title}: the client was closed"))
+    def on_end(self, ending: Ending) -> None:
+        """Fail the wait."""
+        self._result.set_exception(ending.error(self._title))
 
 
 class Waiting(Proxy):
@@ -169,10 +133,6 @@ class Waiting(Proxy):
 
     _abandon: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
     """The command that ends a request which nobody wants any more, whatever has become of it."""
-
-    def __init__(self, resource: ResourceHandle) -> None:
-        super().__init__(resource)
-        self._requests = _Requests(resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
 
     async def _wait(
         self,
@@ -189,24 +149,21 @@ class Waiting(Proxy):
         loss of a session, after which the cluster knows nothing of it any more, with these
         arguments once it has had the first ones; else SessionExpired is raised.
         """
-        budget = Budget(timeout)
-
-        def taken() -> None:
-            nonlocal args
-            args = again or args
-
+        left = Deadline(timeout)
+        retry = Retry(self._client, left, is_established=False)
         while True:
+            request = _Wait(self._resource, repr(self), type(self)._abandon)  # noqa: SLF001 - its own
             try:
-                answer = await self._requests.wait(
-                    operation, *args, left_s=budget.seconds(), on_taken=taken
-                )
-            except (SessionExpired, OutcomeUnknown):
-                if again is None:
+                answer = await request.run(operation, args, left)
+            except FolkmootError as error:
+                if again is None or not retry.covers(error):
                     raise
-                answer = None
-                await checkpoint()
-                if budget.seconds() != 0.0:
+                if left.seconds() != 0:
+                    args = again if again and request.is_accepted else args
+                    await retry.after(error)
+                if left.seconds() != 0:
                     continue
+                answer = None
             if answer is not None:
                 return answer
             where = self._client.describe_connection()

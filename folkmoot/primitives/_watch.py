@@ -36,32 +36,28 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
-from weakref import WeakKeyDictionary
 
 import attrs
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
-    OutcomeUnknown,
     Overloaded,
-    ResourceDeleted,
-    SessionExpired,
-    StorageFull,
     UsageError,
 )
-from folkmoot.core.session.events import LAST_EVENTS, end_of_resource
+from folkmoot.core.session.requests import Request
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.types import ConnectionState, Consistency, integer
+from folkmoot.core.types import Consistency, integer
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.core.wakeup import Waiter
+from folkmoot.primitives._subscribe_request import SubscribeRequest
 from folkmoot.primitives._subscriptions import (
     EVERYTHING,
     MISSED,
     Filter,
-    SubscribedMachine,
     Subscriptions,
 )
 
@@ -198,35 +194,35 @@ class _Cut(Exception):
     """The backlog has a hole: read the state anew."""
 
 
-class Feed:
-    """Hands one resource's events to this client's watches of it.
+class Feed(Request):
+    """Distributes one resource's events to this client's watches. It exists while they do."""
 
-    It listens to the resource exactly while there are watches.
-    """
+    reopens = receives_all_events = True
+    resource: ResourceHandle
 
-    def __init__(self) -> None:
+    def __init__(self, resource: ResourceHandle) -> None:
+        self.resource, self.key = resource, Feed
         self._watches: dict[int, Watch[Any]] = {}
         self._filters = Subscriptions()
         self._numbers = itertools.count(1)
         self.index = 0
         """Of the last event."""
 
-    def join(self, watch: Watch[Any], resource: ResourceHandle) -> int:
+    def join(self, watch: Watch[Any]) -> int:
         """Add a watch; return its number."""
         number = next(self._numbers)
         self._filters.add(number, *watch.source.filter)  # first, as it may refuse
         if not self._watches:
-            resource.listen(self)
+            self.resource.client.requests.add(self)
         self._watches[number] = watch
         return number
 
-    def leave(self, number: int, resource: ResourceHandle, end: FolkmootError | None) -> None:
-        """Remove a watch; unsubscribe where it was the last with its filter."""
-        kind, text = self._watches.pop(number).source.filter
+    def leave(self, number: int) -> None:
+        """Remove a watch."""
+        del self._watches[number]
         self._filters.drop(number)
         if not self._watches:
-            resource.unlisten(self)
-        unsubscribe(resource, (kind, text), end, lambda: not self._filters.has(kind, text))
+            self.resource.client.requests.remove(self)
 
     def on_event(self, index: int, kind: str, payload: object) -> None:
         """Hand an event to the watches that it is for."""
@@ -234,21 +230,10 @@ class Feed:
         if kind in ("resync", MISSED):
             for watch in self._all():
                 watch.cut(is_unsubscribed=kind == "resync")
-        elif kind in LAST_EVENTS:
-            for watch in self._all():
-                watch.end(end_of_resource(kind, payload, index, f"{watch} has ended"))
         else:
             event = WatchEvent(index, kind, payload, _size_bytes(payload))
             for watch in self._addressees(event):
                 watch.take(event)
-
-    def on_state(self, state: ConnectionState, cause: str) -> None:
-        """Cut all watches when the session is lost, and end them when the client is closed."""
-        for watch in self._all():
-            if state is ConnectionState.EXPIRED:
-                watch.cut(is_unsubscribed=True)
-            elif state is ConnectionState.CLOSED:
-                watch.end(ClosedError(f"{watch} has ended: the client is closed"))
 
     def _all(self) -> list[Watch[Any]]:
         return list(self._watches.values())
@@ -265,31 +250,10 @@ class Feed:
         return [watch for watch in watches if kind in watch.source.events]
 
 
-def unsubscribe(
-    resource: ResourceHandle,
-    which: Filter,
-    end: FolkmootError | None,
-    is_unused: Callable[[], bool],
-) -> None:
-    """End a subscription of the session if no reader uses it: also under overload.
-
-    `end` is what has ended the reader, if anything. After a deletion there may be one all the same:
-    a first `subscribe` goes by name, and makes the resource anew.
-    """
-    if is_unused() and (end is None or isinstance(end, ResourceDeleted)):
-        with suppress(UsageError):  # in a fork, which has none
-            resource.insist(SubscribedMachine.unsubscribe, *which, is_needed=is_unused)
-
-
-_FEEDS: WeakKeyDictionary[ResourceHandle, Feed] = WeakKeyDictionary()
-
-
 def feed_of(resource: ResourceHandle) -> Feed:
     """Return the one feed of a resource: all proxies of its name in a client share it."""
-    feed = _FEEDS.get(resource)
-    if feed is None:
-        feed = _FEEDS[resource] = Feed()
-    return feed
+    feed = resource.client.requests.find(resource, Feed)
+    return feed if isinstance(feed, Feed) else Feed(resource)
 
 
 @instead(READER)
@@ -319,7 +283,8 @@ class Watch(Generic[C]):
         self.revision = 0
         """The reader gets every change after this index. 0 until the watch is entered."""
         self._resource = resource
-        self._feed = feed_of(resource)
+        self._feed: Feed
+        self._request: SubscribeRequest
         self._number = 0
         self._initial = initial
         self._first: C | None = None
@@ -339,17 +304,24 @@ class Watch(Generic[C]):
     async def __aenter__(self) -> Self:
         if self._number:
             raise UsageError(f"{self!r} was entered before: make a new one")
-        self._number = self._feed.join(self, self._resource)
+        client, self._feed = self._resource.client, feed_of(self._resource)
+        self._number = self._feed.join(self)
+        self._request = SubscribeRequest(
+            self._resource,
+            self.source.filter,
+            lambda: self.cut(is_unsubscribed=True),
+            lambda ending: self.end(ending.error(f"{self} has ended")),
+        )
+        client.requests.add(self._request)
         self._is_open = True
+        retry = Retry(client, NO_DEADLINE, is_established=False)
         try:
             with self._asking.until_closed(), suppress(_Cut):
                 if self._initial:
-                    self._first = await self._read_state()
+                    self._first = await self._read_state(retry)
                 else:
-                    await self._begin()
-        except BaseException as error:
-            if isinstance(error, StorageFull) and not self.revision:
-                self.end(error)  # it was refused, so there is nothing to undo
+                    await retry.run(self._begin)
+        except BaseException:
             self.close()
             raise
         if not self._is_open:
@@ -370,7 +342,9 @@ class Watch(Generic[C]):
             return
         self._is_open = False
         self._forget()
-        self._feed.leave(self._number, self._resource, self._end)
+        self._feed.leave(self._number)
+        self._resource.client.requests.cancel(self._request)
+        del self._request  # a reference cycle would keep the resource open
         self._asking.close()
 
     @property
@@ -415,7 +389,7 @@ class Watch(Generic[C]):
                 raise self._end
             if self._is_cut or self._backlog is not None:
                 with self._asking.until_closed():
-                    self._first = await self._read_state()
+                    self._first = await self._read_state(Retry(self._resource.client, NO_DEADLINE))
                 continue  # it may have been closed meanwhile
             self._resource.client.check_process()
             self._waiter = Waiter()
@@ -466,28 +440,24 @@ class Watch(Generic[C]):
             self._take_until(self.revision)  # of an older watch with this filter
 
     async def _subscribe(self) -> None:
-        while True:
-            self._is_cut, self._is_subscribed = False, True
-            try:
-                self.revision = await self._resource.command(
-                    SubscribedMachine.subscribe, *self.source.filter
-                )
-                return
-            except BaseException as error:
-                self._is_subscribed = False
-                self._forget()
-                if not isinstance(error, SessionExpired | OutcomeUnknown):
-                    raise
-            # The session was lost on the way. The client opens another one; in that, again.
-            await checkpoint()
+        if self._end is not None or not self._is_open:
+            await checkpoint()  # `close` has cancelled this
+            raise self._end or ClosedError(f"{self!r} was closed")
+        self._is_cut, self._is_subscribed = False, True
+        try:
+            self.revision = await self._request.subscribe()
+        except BaseException:
+            self._is_subscribed = False
+            self._forget()
+            raise
 
-    async def _read_state(self) -> C:
+    async def _read_state(self, retry: Retry) -> C:
         """Read the present state, until that succeeds without a hole."""
         self._room = _READING_EVENTS
         try:
             for _ in range(_CUTS_MAX):
                 with suppress(_Cut):
-                    return await self._read_on()
+                    return await retry.run(self._read_on)
                 if self._end is not None:
                     raise self._end
             raise Overloaded(f"{self!r}: changes come faster than the state can be read")

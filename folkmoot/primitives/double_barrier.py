@@ -171,7 +171,7 @@ class DoubleBarrier(Waiting):
     def _leave_at_once(self, party: _Party | None) -> None:
         """Let a party be gone, if it is not; wait for nobody."""
         if party is not None:
-            self._resource.insist(DoubleBarrierMachine.abandon, party.number)
+            self._resource.undo(DoubleBarrierMachine.abandon, party.number)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
         """Return the waiters and the number of parties inside.

@@ -24,33 +24,30 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
-import anyio
 import attrs
 
+from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Operation
 from folkmoot.core.errors import (
-    PASSING,
     ElectionTimeout,
     FolkmootError,
     LeadershipLost,
     NotHeld,
-    OutcomeUnknown,
-    SessionExpired,
     UsageError,
 )
+from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._acquire import claims_of
+from folkmoot.primitives._acquire import Acquisition, held_by_client
+from folkmoot.primitives._claim import Claim
 from folkmoot.primitives._guarded_grant import (
-    Ending,
     Grant,
     Guarded,
-    Holding,
     call_with,
     check_function,
 )
 from folkmoot.primitives._held import held_words
-from folkmoot.primitives._options import Budget, ReadOptions
+from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
@@ -68,8 +65,6 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 R = TypeVar("R")
 
-_RETRY_S = 0.5
-"""Pause of `run` where the cluster is overloaded."""
 _RELEASE_S = 2.0
 """So long `resign` waits for the release of a term that guards no body."""
 
@@ -169,20 +164,17 @@ def _token(answer: list[int]) -> int:
     return answer[1] if answer else 0
 
 
-_WORDS = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
-
-
 class Term(Grant, Generic[V]):
     """The grant for one leadership term."""
 
-    def __init__(self, holding: Holding, values: Values[V]) -> None:
+    def __init__(self, holding: Claim, values: Values[V]) -> None:
         super().__init__(holding)
         self._values = values
 
     @property
     def number(self) -> int:
         """The leader's candidate number."""
-        return int(self._holding.answer[0])
+        return int(self._claim.answer[0])
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
         """Publish a new value for the leader. Watchers receive `Proclaimed`.
@@ -198,7 +190,7 @@ class Term(Grant, Generic[V]):
             NotHeld: The term has ended.
         """
         data = _encode(self._values, value)
-        resource = self._holding.resource
+        resource = self._claim.resource
         return await resource.command(ElectionMachine.proclaim, self.token, data, timeout=timeout)
 
     async def resign(self) -> None:
@@ -224,6 +216,7 @@ class Election(Proxy, Generic[V]):
     back as `None`.
     """
 
+    _words = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
     _waits_by = ("acquire",)
 
     def __init__(
@@ -234,7 +227,6 @@ class Election(Proxy, Generic[V]):
         codec: CodecName | Codec[V] = "msgpack",
     ) -> None:
         super().__init__(resource)
-        self._claims = claims_of(resource)
         self._values: Values[V] = Values(
             type,
             codec,
@@ -289,15 +281,12 @@ class Election(Proxy, Generic[V]):
             Unavailable: `timeout` is 0 and no server responded.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
-        data = _encode(self._values, value)
-        holding = Holding(self._resource, self._claims, _WORDS)
-        resource, rank = self._resource, integer(priority, "priority")
-        await self._claims.obtain(
-            holding,
-            timeout,
-            lambda ms: resource.send(ElectionMachine.campaign, holding.request, data, rank, ms),
+        data, rank = _encode(self._values, value), integer(priority, "priority")
+        resource, claim = self._resource, Claim(self._resource, self._words)
+        await Acquisition(claim, timeout).obtain(
+            lambda ms: resource.send(ElectionMachine.campaign, claim.key, data, rank, ms)
         )
-        return Term(holding, self._values)
+        return Term(claim, self._values)
 
     async def run(
         self,
@@ -321,21 +310,19 @@ class Election(Proxy, Generic[V]):
             The function's return value.
         """
         check_function(function)
+        retry = Retry(self._client, NO_DEADLINE)
         while True:
             term: Term[V] | None = None
             try:
                 async with self.lead(value=value, priority=priority) as term:
+                    retry.succeeded()
                     return await call_with(function, term)
-            except (LeadershipLost, SessionExpired, OutcomeUnknown) as error:
-                if term is None:
-                    continue  # evicted, or the session was lost, while it waited
-                if term.is_over_by(error) and _is_of_the_loss(error.__cause__):
-                    continue
-                raise
-            except PASSING:
+            except FolkmootError as error:
                 if term is not None:
-                    raise
-            await anyio.sleep(_RETRY_S)
+                    if not (term.is_over_by(error) and _is_of_the_loss(error.__cause__)):
+                        raise
+                elif not isinstance(error, LeadershipLost):  # an evicted candidate rejoins at once
+                    await retry.after(error)
 
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
         """Return the current leader, or `None` if there is none.
@@ -388,18 +375,16 @@ class Election(Proxy, Generic[V]):
             The number of candidates withdrawn.
         """
         number = None if candidate is None else _number(candidate)
-        holding = self._claims.held()
-        left, call = Budget(timeout), self._resource.send(ElectionMachine.resign, number, True)
+        claim = held_by_client(self._resource)
+        left, call = Deadline(timeout), self._resource.send(ElectionMachine.resign, number, True)
         count = await call.wait(left.seconds())
-        if not count or holding is None or (holding.task is not None and holding.released):
-            return count  # a body goes on whose term a transaction has given back
-        if holding.answer and number in (None, holding.answer[0]):
-            is_unguarded = holding.task is None
-            holding.revoke(Ending("resigned", call.index))  # its event comes behind the answer
-            if is_unguarded:  # no body has to end first, so the next read shows it
+        if count and claim is not None and claim.answer and number in (None, claim.answer[0]):
+            claim.revoke(Ending("resigned", call.index))  # its event follows the answer
+            if claim.owner is None:  # no block has to end first, so the next read must show it
                 wait_s = _RELEASE_S if (left_s := left.seconds()) is None else left_s
-                with anyio.move_on_after(min(wait_s, _RELEASE_S)), suppress(FolkmootError):
-                    await holding.send_withdraw().wait()
+                withdrawal = self._resource.undo(self._words.withdraw, claim.key)
+                with suppress(FolkmootError):
+                    await withdrawal.wait(min(wait_s, _RELEASE_S))
         return count
 
     async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
@@ -415,7 +400,7 @@ class Election(Proxy, Generic[V]):
         Raises:
             NotHeld: This client is not the leader.
         """
-        holding = self._claims.held()
+        holding = held_by_client(self._resource)
         if holding is None:
             raise NotHeld(f"no task of this client leads {self!r}")
         return await Term(holding, self._values).proclaim(value, timeout=timeout)

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import anyio
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.counter import Counter
 from folkmoot.primitives.id_generator_machine import BLOCK_MAX
@@ -54,7 +55,7 @@ class IdGenerator(Proxy):
 
     async def _fetch(self, options: WriteOptions) -> None:
         """See to it that an id is left. One at a time, or those of a later block came first."""
-        budget = Budget(options.get("timeout"))
+        budget = Deadline(options.get("timeout"))
         with budget.limit(f"{self!r}: no id was asked for within the timeout", self._client):
             await self._fetching.acquire()
         try:

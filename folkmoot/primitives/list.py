@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
 import attrs
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
@@ -190,7 +191,7 @@ class List(Proxy, Generic[V]):
         Returns:
             Whether a value was removed.
         """
-        data, left = self._values.encode("", value), Budget(options.get("timeout"))
+        data, left = self._values.encode("", value), Deadline(options.get("timeout"))
         while not await self._write(ListMachine.remove, data, **options):
             found = await self._find_other_form(data, timeout=left.seconds())
             if found is None:
@@ -241,7 +242,7 @@ class List(Proxy, Generic[V]):
         Returns:
             The index of the first match, or `None`.
         """
-        data, left = self._values.encode("", value), Budget(options.get("timeout"))
+        data, left = self._values.encode("", value), Deadline(options.get("timeout"))
         position, _ = await self._read(ListMachine.index, data, **options)
         if position is not None:
             return position

@@ -13,20 +13,31 @@ from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import NO_TIMEOUT
 from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import TOGETHER_MAX
-from folkmoot.core.errors import Deadlock, GrantLost, NotDone, OperationTimeout, UsageError
+from folkmoot.core.errors import (
+    Deadlock,
+    GrantLost,
+    NotDone,
+    OperationTimeout,
+    UsageError,
+)
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
-from folkmoot.primitives._acquire import UNANSWERED, until_granted
+from folkmoot.primitives._acquire import (
+    UNANSWERED,
+    Acquisition,
+    until_granted,
+)
+from folkmoot.primitives._claim import Claim
 from folkmoot.primitives._guarded_grant import Grant
-from folkmoot.primitives._options import Budget, time_to_live
+from folkmoot.primitives._options import time_to_live
 from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.transport.backend import caller
 
 if TYPE_CHECKING:
-    from folkmoot.primitives._acquire import OpenClaim
     from folkmoot.primitives.lock import Lock
 
 G = TypeVar("G", bound=Any)
@@ -80,30 +91,32 @@ class Locks:
         """
         client = next(iter(self._locks.values()))._client  # noqa: SLF001 - of the same kit
         await client.stay()
-        left = Budget(self._timeout)
+        left = Deadline(self._timeout)
         while True:
             try:
                 return await self._obtain(left.seconds())
             except Deadlock:
                 # Some were taken over from another process, past those who had waited for them. All
                 # are given back now, so the next time this one stands where it belongs.
-                if client.guarding.get(caller()):
+                if client.enclosing_grants():
                     raise
             except (GrantLost, OperationTimeout):
                 await client.decided()  # not in the midst of a hand-over
                 raise
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
-        claims: dict[str, OpenClaim] = {}
+        waits: dict[str, Acquisition] = {}
         try:
             for name, lock in self._locks.items():
-                claims[name] = lock._begin(timeout_s)  # noqa: SLF001 - of the same kit
-            await _hold([*claims.values()], self._label, self._ttl_ms)
+                wait = Acquisition(lock._new_claim(), timeout_s)  # noqa: SLF001 - of the same kit
+                wait.begin()
+                waits[name] = wait
+            await _hold([*waits.values()], self._label, self._ttl_ms)
         except BaseException:
-            for claim in claims.values():
-                claim.give_up()
+            for wait in waits.values():
+                wait.give_up()
             raise
-        return Grants((name, Grant(claim.holding)) for name, claim in claims.items())
+        return Grants((name, Grant(wait.claim)) for name, wait in waits.items())
 
     async def __aenter__(self) -> Grants[Grant]:
         """Wait for all of them, at most for the timeout; return the grants by name."""
@@ -135,11 +148,11 @@ class _AllGranted(Waiter[None]):
 
     __slots__ = ("_missing",)
 
-    def __init__(self, claims: Sequence[OpenClaim]) -> None:
+    def __init__(self, claims: Sequence[Claim]) -> None:
         super().__init__()
         self._missing = len(claims)
         for claim in claims:
-            claim.waiter = self
+            claim.decided = self
 
     def set_result(self, value: None) -> None:
         """Count one that is granted, or given up."""
@@ -148,30 +161,29 @@ class _AllGranted(Waiter[None]):
             super().set_result(value)
 
 
-async def _hold(claims: Sequence[OpenClaim], label: str, ttl_ms: int) -> None:
+async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
     """Claim all at once, and wait until all are held. What fails is given up by the caller."""
-    granted, client = _AllGranted(claims), claims[0].holding.resource.client
+    claims = [wait.claim for wait in waits]
+    granted, client = _AllGranted(claims), claims[0].client
     with Together(client) as acquire:
-        for claim in claims:
-            args = claim.holding.request, claim.timeout_ms, *((0, label) if label else ())
-            claim.call = claim.holding.resource.send(LockMachine.acquire.__name__, *args)
-            claim.expire()
+        for wait in waits:
+            args = wait.claim.key, wait.timeout_ms, *((0, label) if label else ())
+            wait.sent(wait.claim.resource.send(LockMachine.acquire.__name__, *args))
     try:
-        refused = await acquire.refused(claims[0].limit_s)
+        refused = await acquire.refused(waits[0].limit_s or NO_TIMEOUT)
     except UNANSWERED as error:
-        raise await claims[0].why_not(error) from error
+        raise await waits[0].why_not(error) from error
     if refused is not None:
         with suppress(NotDone):  # it says so where the lock is not free
-            await claims[refused].finish()
-        claims[refused].answered(0)
-    for claim in claims:
-        assert claim.call is not None, "it was sent above"
-        claim.answered(await claim.call.wait())
+            await waits[refused].finish()
+        waits[refused].answered(0)
+    for wait, call in zip(waits, acquire.calls, strict=True):
+        wait.answered(await call.wait(NO_TIMEOUT))
     await (granted.wait() if granted.done else until_granted(claims))
     if ttl_ms:  # from now on: that of the first is not to run out while the last is waited for
         with Together(client) as extend:
             for claim in claims:
-                claim.holding.resource.send(LockMachine.extend, claim.holding.token, ttl_ms)
+                claim.resource.send(LockMachine.extend, claim.token, ttl_ms)
         await extend.refused()  # where one was lost, this client has heard so before
     for claim in claims:
-        claim.holding.check()
+        claim.check()

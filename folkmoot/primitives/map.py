@@ -30,13 +30,13 @@ from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
 
 import anyio
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import Operation
 from folkmoot.core.errors import ConditionFailed, FolkmootError, TooLarge, UsageError, partly_done
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._modify_turns import back_off, turn
 from folkmoot.primitives._options import (
-    Budget,
     Fence,
     ReadOptions,
     WriteOptions,
@@ -265,7 +265,7 @@ class Map(Proxy, Generic[V]):
         data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl)
         if if_value is _UNSET:
             return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
-        wanted, left = self._values.encode(key, if_value), Budget(options.get("timeout"))
+        wanted, left = self._values.encode(key, if_value), Deadline(options.get("timeout"))
         revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
         while revision is None and self._values.has_other_forms(wanted):
             stored, _ = await self._read(MapMachine.get, key, timeout=left.seconds())
@@ -373,7 +373,7 @@ class Map(Proxy, Generic[V]):
             UsageError: It was called in a transaction.
         """
         self._client.check_alone(f"delete_prefix() of {self!r}")
-        total, left, prefix = 0, Budget(options.get("timeout")), self._key(prefix)
+        total, left, prefix = 0, Deadline(options.get("timeout")), self._key(prefix)
         while True:
             options["timeout"] = left.seconds()
             try:
@@ -473,7 +473,7 @@ class Map(Proxy, Generic[V]):
         timeout: Duration | None,
     ) -> V | None:
         """Do what `modify` says, where the function cannot be called here: it is a thread's."""
-        left = Budget(timeout)
+        left = Deadline(timeout)
         integer(attempts, "attempts", 1)
         async with turn(self._resource, self._key(key), left):
             for failures in range(1, attempts + 1):
@@ -752,7 +752,7 @@ class Map(Proxy, Generic[V]):
         """Read a range: by one query if one page will do, else as a watch reads it."""
         if limit is not None:
             integer(limit, "limit", 1)
-        left = Budget(options.get("timeout"))
+        left = Deadline(options.get("timeout"))
         page = (where.prefix, where.start, where.stop, limit or PAGE_KEYS_MAX, with_values)
         (keys, values, more), revision = await self._read(MapMachine.page, *page, **options)
         if not more or len(keys) == limit:

@@ -21,8 +21,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 import anyio
 import attrs
 
+from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
 from folkmoot.core.errors import (
-    PASSING,
     ClosedError,
     FolkmootError,
     LimitExceeded,
@@ -36,17 +36,17 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._acquire import claims_of
+from folkmoot.primitives._acquire import Acquisition
+from folkmoot.primitives._claim import UNUSED, Claim, ClaimKind, Outcome
 from folkmoot.primitives._guarded_grant import (
     Grant,
     Guarded,
-    Holding,
-    Words,
     WrongFunction,
     call_with,
     check_function,
+    claim_of,
 )
-from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives.queue_machine import NEXT_MAX, QueueMachine, Told
@@ -62,20 +62,8 @@ def _token(answer: Any) -> int:
     return token
 
 
-_DONE = Words(
-    "task of", TaskLost, TaskTimeout, _token, QueueMachine.withdraw, QueueMachine.ack, False
-)
-_FAILED = attrs.evolve(_DONE, release=QueueMachine.nack)
-_UNTOUCHED = attrs.evolve(_DONE, release=None)
-"""As if it had never been taken."""
 RETRY_DELAY_MAX_S = 3600.0
 REASON_BYTES = 200
-RETRY_S = 0.5
-"""Pause before an item is asked for again that could not be."""
-_PASSING = (*PASSING, LimitExceeded, TaskLost, TaskTimeout)
-"""Why no item comes now, though one may later."""
-LOAD_S = 1.0
-"""So long a large value may take beyond the caller's timeout."""
 
 
 @attrs.frozen
@@ -116,7 +104,7 @@ class Task(Grant, Generic[V]):
     an `Exception`. Any other interruption puts the item back without counting the attempt.
     """
 
-    def __init__(self, holding: Holding, values: Values[V], retry_delay_s: float) -> None:
+    def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
         super().__init__(holding)
         self._retry_delay_s = retry_delay_s
         answer = holding.answer if _token(holding.answer) else holding.note
@@ -139,7 +127,7 @@ class Task(Grant, Generic[V]):
         """
         if self._data is not None:
             return
-        query = self._holding.resource.query
+        query = self._claim.resource.query
         try:
             self._data, _ = await query(QueueMachine.value, self.token, timeout=timeout_s)
             self.check()
@@ -154,13 +142,12 @@ class Task(Grant, Generic[V]):
                 ) from error
             raise
 
-    async def body_ended(self, error: BaseException | None) -> None:
-        """Acknowledge the item, or give it back where the body has failed or was cancelled."""
-        if isinstance(error, Exception) and self._holding.ending is None:
-            self._has_failed(None, False, text_of(error, repr))
-        elif error is not None or self._holding.ending is not None:
-            self._holding.words = _UNTOUCHED
-        await super().body_ended(error)
+    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
+        if self._claim.ending is not None:
+            return UNUSED
+        if isinstance(error, Exception):
+            return self._failure(None, False, text_of(error, repr))
+        return None if error is None else UNUSED
 
     async def release(self) -> None:
         """Acknowledge the item and remove it from the queue.
@@ -184,24 +171,19 @@ class Task(Grant, Generic[V]):
         Raises:
             NotHeld: The item was already lost.
         """
-        self._holding.check_alone()
-        self._has_failed(delay, bool(is_hopeless), reason)
-        await super().release()
+        await self._release(self._failure(delay, bool(is_hopeless), reason))
 
     async def put_back(self) -> None:
         """Return the item for immediate redelivery without counting the attempt."""
-        self._holding.check_alone()
-        self._holding.words = _UNTOUCHED
-        await super().release()
+        await self._release(UNUSED)
 
-    def _has_failed(self, delay: Duration | None, is_hopeless: bool, reason: str) -> None:
+    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
         if delay is None:
             delay_s = min(self._retry_delay_s * 2.0 ** min(self.attempt - 1, 60), RETRY_DELAY_MAX_S)
         else:
             delay_s = seconds(delay, "delay")
         text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
-        self._holding.words = _FAILED
-        self._holding.how = round(delay_s * 1000), is_hopeless, text
+        return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
 
 
 @instead(
@@ -224,6 +206,16 @@ class Queue(Proxy, Generic[V]):
     again if that worker fails or its session ends.
     """
 
+    _words = ClaimKind(
+        "task of",
+        TaskLost,
+        TaskTimeout,
+        _token,
+        QueueMachine.withdraw,
+        QueueMachine.ack,
+        is_exclusive=False,
+        withdraws_on_close=True,
+    )
     _waits_by = ("obtain", "get")
     _ends_with: ClassVar[Mapping[str, tuple[str, str]]] = {"get": ("obtain", "_got")}
 
@@ -237,7 +229,6 @@ class Queue(Proxy, Generic[V]):
     ) -> None:
         super().__init__(resource)
         self._retry_delay_s = seconds(retry_delay, "retry_delay")
-        self._claims = claims_of(resource)
         self._values: Values[V] = Values(
             type,
             codec,
@@ -316,21 +307,20 @@ class Queue(Proxy, Generic[V]):
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         check_function(function)
+        retry = Retry(self._client, NO_DEADLINE, also=(LimitExceeded, TaskLost))
         while True:
             task: Task[V] | None = None
             try:
                 async with self.take() as task:
                     await call_with(function, task)
+                retry.succeeded()
             except Exception as error:
-                is_passing = isinstance(error, _PASSING)
-                if task is None and not is_passing:
-                    raise
                 if task is not None and not task.is_over_by(error):
                     if ends_on_error or isinstance(error, WrongFunction):
                         raise
                     self._client.log_error(f"item {task.id} of {self!r}", error)
-                if is_passing:
-                    await self._client.sleep(RETRY_S)
+                if task is None or retry.covers(error):
+                    await retry.after(error)
 
     async def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
         """Take the next item without guarding a block.
@@ -347,17 +337,15 @@ class Queue(Proxy, Generic[V]):
         Raises:
             TaskTimeout: No item arrived within the timeout.
         """
-        resource, holding = self._resource, Holding(self._resource, self._claims, _DONE)
-        left = Budget(timeout)
-        await self._claims.obtain(
-            holding,
-            timeout,
-            lambda ms: resource.send(QueueMachine.take, holding.request, ms != 0),
-            grace_s=0.0,  # it knows of no timeouts
+        resource, claim, left = (
+            self._resource,
+            Claim(self._resource, self._words),
+            Deadline(timeout),
         )
-        task = Task(holding, self._values, self._retry_delay_s)
-        rest = left.seconds()
-        await task.load(None if rest is None else max(rest, LOAD_S))
+        acquisition = Acquisition(claim, timeout, grace_s=0.0)  # the machine has no timeouts
+        await acquisition.obtain(lambda ms: resource.send(QueueMachine.take, claim.key, ms != 0))
+        task = Task(claim, self._values, self._retry_delay_s)
+        await task.load(left.seconds(at_least=LAST_ANSWER_S))
         return task
 
     async def get(self, *, timeout: Duration | None = None) -> V:
@@ -393,7 +381,7 @@ class Queue(Proxy, Generic[V]):
             await task.put_back()
             raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
         if task.held:  # a hand-over ends it in the step in which it begins
-            task._holding.let_go()  # noqa: SLF001 - of this module
+            claim_of(task).release_nowait()
         else:
             await task.release()  # which raises that it is lost, or waits for a hand-over to say so
         return task.value

@@ -61,7 +61,7 @@ class _Acquiring(Call[Any]):
     def _refund(self) -> None:
         if self.error is None and type(self.value) is not int:
             place = self.value[1]
-            self.resource.insist(RateLimiterMachine.refund, self._count, place)
+            self.resource.undo(RateLimiterMachine.refund, self._count, place)
 
 
 @instead(

@@ -83,7 +83,12 @@ class Registry(Mapped[Instance]):
         self._turns: dict[str, int] = {}
 
     def register(
-        self, service: str, address: str, metadata: dict[str, Any] | None = None
+        self,
+        service: str,
+        address: str,
+        metadata: dict[str, Any] | None = None,
+        *,
+        timeout: Duration | None = None,
     ) -> Registration:
         """Register a service instance for the duration of an `async with` block.
 
@@ -91,6 +96,7 @@ class Registry(Mapped[Instance]):
             service: The service name.
             address: The address at which clients reach the instance.
             metadata: Additional data, such as a version or zone.
+            timeout: Seconds that entering waits for the response. `None` means no limit.
 
         Returns:
             An async context manager that yields the registration.
@@ -100,7 +106,7 @@ class Registry(Mapped[Instance]):
         """
         instance = Instance(address, metadata or {})
         values = self._map._values  # noqa: SLF001 - of the same kit
-        return Registration(self._resource, values, _prefix(service), instance)
+        return Registration(self._resource, values, _prefix(service), instance, timeout)
 
     async def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]

@@ -10,24 +10,25 @@ The machine behind it is in `schedule_machine.py`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol, Unpack
 
 import anyio
 import attrs
 
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import (
-    PASSING,
     ConditionFailed,
+    FolkmootError,
     NotHeld,
     TaskLost,
     TaskTimeout,
     UsageError,
 )
 from folkmoot.core.usage_hints import instead
+from folkmoot.primitives._acquire import Acquisition
+from folkmoot.primitives._claim import Claim
 from folkmoot.primitives._guarded_grant import (
     Grant,
-    Holding,
     WrongFunction,
     call_with,
     check_function,
@@ -67,7 +68,7 @@ class Occurrences(Protocol):
 class Firing(Grant):
     """The grant for one occurrence of a scheduled job."""
 
-    def __init__(self, holding: Holding, due: float) -> None:
+    def __init__(self, holding: Claim, due: float) -> None:
         super().__init__(holding)
         self.due = due
         """The scheduled time, as a Unix timestamp."""
@@ -140,8 +141,11 @@ class Schedule(Held):
         started = when.now()
         fired = await self._fired() if catch_up else 0.0
         due = when.last(started) if 0 < fired < when.last(started) else when.after(started)
-        with suppress(*PASSING):  # it does nothing; a missing right shows now, and not at night
+        retry = Retry(self._client, NO_DEADLINE, also=(TaskLost, NotHeld))
+        try:  # a no-op, so that a missing permission shows now and not at the first occurrence
             await self._resource.command(ScheduleMachine.withdraw, 0)
+        except FolkmootError as error:
+            await retry.after(error)
         while True:
             due = await self._wait_until_due(due)
             try:
@@ -153,11 +157,12 @@ class Schedule(Held):
                     await anyio.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
                     continue
                 self._warn_of_clock(error.data / 1000, when.now())
-            except (*PASSING, TaskLost, NotHeld):
-                await self._client.sleep(RETRY_S)
+            except FolkmootError as error:
+                await retry.after(error)
                 continue  # if it has fired, that is so for all
             else:
                 await self._work(function, firing, ends_on_error=ends_on_error)
+            retry.succeeded()
             now = when.now()
             if overlap and when.last(now) > due:
                 due = when.last(now)  # it came while the job ran
@@ -224,28 +229,22 @@ class Schedule(Held):
         return max(due, when.last(now))  # of several that could not fire, only the last does
 
     async def _fired(self) -> float:
-        while True:
-            with suppress(*PASSING):
-                return (await self.describe()).fired
-            await anyio.sleep(RETRY_S)
+        return (await Retry(self._client, NO_DEADLINE).run(self.describe)).fired
 
     async def _fire(self, due: float, *, waits: bool) -> Firing:
-        resource, holding = self._resource, Holding(self._resource, self._claims, self._words)
+        resource, claim = self._resource, self._new_claim()
         args = round(due * 1000), waits
-        await self._claims.obtain(
-            holding,
-            None if waits else 0,
-            lambda _: resource.send(ScheduleMachine.fire, holding.request, *args),
+        await Acquisition(claim, None if waits else 0).obtain(
+            lambda _: resource.send(ScheduleMachine.fire, claim.key, *args),
         )
         if self._client.is_ending:  # leave the occurrence to a process that will run it
-            holding.let_go()
+            claim.release_nowait()
             await anyio.sleep_forever()
         try:
             when = self._when()
             due = max(due, when.last(when.now()))  # others may have come while it waited
-            await resource.insist(ScheduleMachine.begin, holding.token, round(due * 1000)).wait()
+            await resource.undo(ScheduleMachine.begin, claim.token, round(due * 1000)).wait()
         except BaseException:
-            if holding.counts:
-                holding.let_go()
+            claim.release_nowait()
             raise
-        return Firing(holding, due)
+        return Firing(claim, due)

@@ -15,7 +15,8 @@ from typing import Any
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._guarded_grant import Grant, Guarded, Holding
+from folkmoot.primitives._acquire import Acquisition
+from folkmoot.primitives._guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives._held import Entered, Shared, claim_options, held_words
 from folkmoot.primitives.semaphore_machine import SemaphoreMachine
 
@@ -145,15 +146,15 @@ class Semaphore(Entered, Shared):
         Raises:
             WouldBlock: No permit is available.
         """
-        resource, holding = self._resource, Holding(self._resource, self._claims, self._words)
+        resource, claim = self._resource, self._new_claim()
         try:
-            await self._claims.obtain(
-                holding, 0, lambda _: resource.send(SemaphoreMachine.drain, holding.request)
+            await Acquisition(claim, 0).obtain(
+                lambda _: resource.send(SemaphoreMachine.drain, claim.key)
             )
         except SemaphoreTimeout as error:
             raise WouldBlock(f"no permits of {self.name!r} are free") from error
-        holding.part = holding.answer[1]
-        return Grant(holding)
+        claim.part = claim.answer[1]
+        return Grant(claim)
 
     async def keep(
         self, grant: Grant | None, permits: int, *, timeout: Duration | None = None
@@ -168,10 +169,10 @@ class Semaphore(Entered, Shared):
         Raises:
             NotHeld: The grant has ended.
         """
-        holding = self._grant(grant)._holding  # noqa: SLF001 - of the same kit
+        claim = claim_of(self._grant(grant))
         count = integer(permits, "permits", 1)
-        await self._resource.command(SemaphoreMachine.keep, holding.token, count, timeout=timeout)
-        holding.part = min(holding.part, count)
+        await self._resource.command(SemaphoreMachine.keep, claim.token, count, timeout=timeout)
+        claim.part = min(claim.part, count)
 
     async def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
         """Change the total number of permits for all clients.

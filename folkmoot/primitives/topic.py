@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Generic, Self, TypedDict, TypeVar, Unpack
 import anyio
 import attrs
 
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     BadCommand,
@@ -36,20 +37,21 @@ from folkmoot.core.errors import (
     Overloaded,
     ResourceDeleted,
     SessionClosed,
-    SessionExpired,
     StorageFull,
     UsageError,
 )
+from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.types import Duration, seconds
 from folkmoot.core.usage_hints import READER, instead
-from folkmoot.primitives._acquire import Claims, claims_of
-from folkmoot.primitives._guarded_grant import Holding, Words
+from folkmoot.primitives._acquire import Acquisition, reentry_error
+from folkmoot.primitives._claim import Claim, ClaimKind
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._subscription import BUFFER_MESSAGES, Gap, Subscription
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import Asking, Resync
 from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.transport.backend import running_task
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -365,13 +367,14 @@ def _token(answer: tuple[int, int]) -> int:
     return answer[0]
 
 
-_WORDS = Words(
+_WORDS = ClaimKind(
     name="cursor",
     lost=GrantLost,
     timeout=OperationTimeout,
     token=_token,
     withdraw=TopicMachine.withdraw,
     release=None,
+    is_exclusive=False,  # a topic has many cursors; `Consumer` detects re-entry by name
 )
 
 
@@ -397,9 +400,10 @@ class Consumer(Generic[V]):
         self._since = since
         self._reader = reader
         self._auto_ack = auto_ack
-        self._holding: Holding | None = None
+        self._claim: Claim | None = None
         self._asking = Asking()
         self._is_left = False
+        self._task: object = None
         self._was_there = False
         """The cursor has existed: if it does not after a lost session, it was deleted."""
         self._read = 0  # the last one delivered
@@ -418,6 +422,9 @@ class Consumer(Generic[V]):
         return self._held().fence
 
     async def __aenter__(self) -> Self:
+        blocks = self._resource.client.guarding
+        if any(self._is_same_cursor(other) for other in blocks.enclosing()):
+            raise reentry_error(f"the cursor {self._name!r} of {self._resource.name!r}")
         await self._claim_unless_left()
         if self._is_left:
             raise ClosedError(f"{self!r} was closed while it waited for the cursor")
@@ -426,7 +433,14 @@ class Consumer(Generic[V]):
         except BaseException:
             await self._leave()
             raise
+        self._task = running_task()
+        blocks.add(self._task, self)
         return self
+
+    def _is_same_cursor(self, other: object) -> bool:
+        if not isinstance(other, Consumer) or other._is_left:  # noqa: SLF001
+            return False
+        return other._resource is self._resource and other._name == self._name  # noqa: SLF001
 
     async def __aexit__(self, *error: object) -> None:
         await self._leave()
@@ -434,7 +448,7 @@ class Consumer(Generic[V]):
     @property
     def _is_asking(self) -> bool:
         """Whether the read that is under way waits for an answer, not for something to happen."""
-        return self._held().end_now() is not None or self._reader.is_asking
+        return self._held().loss() is not None or self._reader.is_asking
 
     def __aiter__(self) -> Self:
         return self
@@ -449,18 +463,19 @@ class Consumer(Generic[V]):
             if not (self._is_acknowledging() and self._reader.is_ready):
                 self._send_acknowledgement()
         while not self._is_left:
-            holding = self._held()
-            if holding.end_now() is not None:
+            claim = self._held()
+            if claim.loss() is not None:
                 await self._claim_unless_left()
                 continue
-            with anyio.CancelScope() as holding.body:
+            with anyio.CancelScope() as scope:
+                claim.on_lost = scope.cancel
                 item = await self._reader.__anext__()
-                holding.body = None
+                claim.on_lost = None
                 self._read = self._reader.position
                 if isinstance(item, Gap):
                     return Resync(item, item.upto)
-                return Delivery(item.value, item.revision, item.time, self, holding.token)
-            holding.body = None
+                return Delivery(item.value, item.revision, item.time, self, claim.token)
+            claim.on_lost = None
         raise StopAsyncIteration
 
     async def acknowledge(self, revision: int, token: int | None = None) -> None:
@@ -473,99 +488,102 @@ class Consumer(Generic[V]):
         Raises:
             NotHeld: The consumer has lost the cursor.
         """
-        holding = self._held()
-        if token is not None and token != holding.token:
-            raise NotHeld(f"{holding.title} was lost before revision {revision} was acknowledged")
-        await self._resource.command(TopicMachine.acknowledge, self._name, holding.token, revision)
+        claim = self._held()
+        if token is not None and token != claim.token:
+            raise NotHeld(f"{claim.title} was lost before revision {revision} was acknowledged")
+        await self._resource.command(TopicMachine.acknowledge, self._name, claim.token, revision)
         self._acknowledged = max(self._acknowledged, revision)
 
     def __repr__(self) -> str:
         return f"<consumer of cursor {self._name!r} of {self._resource.name!r}>"
 
-    def _held(self) -> Holding:
-        if self._holding is None:
+    def _held(self) -> Claim:
+        if self._claim is None:
             raise UsageError(f"{self!r} is not entered: use `async with ... as messages`")
-        return self._holding
+        return self._claim
 
     async def _claim_unless_left(self) -> None:
         """Become the consumer, unless another task closes this meanwhile."""
         with self._asking.until_closed():
-            await self._claim()
+            await self._take_cursor()
         if self._is_left:
             await self._leave()  # the grant may have come in the same turn
 
-    async def _claim(self) -> None:
+    async def _take_cursor(self) -> None:
         """Become the consumer, and go on from what was acknowledged."""
-        before = self._holding
+        before = self._claim
         if before is not None and before.ending is not None and before.ending.cause == "deleted":
             raise ResourceDeleted(f"{before.title} was deleted")
         if self._since == 0 and before is None:  # all that is retained: the rest is no gap
             (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
-        self._holding = holding = await self._obtain()
-        token, acknowledged = holding.answer
-        at = acknowledged if token else holding.note
+        self._claim = claim = await self._obtain()
+        token, acknowledged = claim.answer
+        at = acknowledged if token else claim.note
         self._acknowledged = self._read = self._done = at
         self._acknowledgement = None
         self._reader.restart(at)
 
-    async def _obtain(self) -> Holding:
+    async def _obtain(self) -> Claim:
         """Wait for the cursor, over as many sessions as it takes."""
-        claims = claims_of(self._resource)
+        client = self._resource.client
+        retry = Retry(
+            client, NO_DEADLINE, is_established=self._claim is not None, also=(GrantLost,)
+        )
         while True:
             try:
-                return await self._ask(claims)
-            except GrantLost as error:
-                if error.cause == "deleted":
-                    raise ResourceDeleted(str(error)) from error
-            except SessionExpired:
-                pass  # in the next session, again
+                return await self._ask()
             except SessionClosed as error:
                 raise ClosedError(f"{self!r} has ended: the client is closed") from error
+            except FolkmootError as error:
+                if isinstance(error, GrantLost) and error.cause == "deleted":
+                    raise ResourceDeleted(str(error)) from error
+                await retry.after(error)
 
-    async def _ask(self, claims: Claims) -> Holding:
+    async def _ask(self) -> Claim:
         resource, name, since = self._resource, self._name, self._since
         with suppress(BadCommand):  # the server may be of an older release
             if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
                 raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
-        holding = Holding(resource, claims, _WORDS, name)
-        request = holding.request
+        claim = Claim(resource, _WORDS, cursor=name)
+        request = claim.key
         try:
-            await claims.obtain(
-                holding, None, lambda _: resource.send(TopicMachine.consume, name, request, since)
+            await Acquisition(claim, None).obtain(
+                lambda _: resource.send(TopicMachine.consume, name, request, since)
             )
         except StorageFull as full:
             # A new cursor would hold more. An old one may hold what fills the disk.
-            holding = Holding(resource, claims, _WORDS, name)
-            request = holding.request
+            claim = Claim(resource, _WORDS, cursor=name)
+            request = claim.key
             try:
-                await claims.obtain(
-                    holding, None, lambda _: resource.send(TopicMachine.resume, name, request)
+                await Acquisition(claim, None).obtain(
+                    lambda _: resource.send(TopicMachine.resume, name, request)
                 )
             except (ConditionFailed, BadCommand):  # some member may be of an older release
                 raise full from None
         finally:
-            self._was_there |= holding.answer is not None
-        return holding
+            self._was_there |= claim.answer is not None
+        return claim
 
     def _is_acknowledging(self) -> bool:
         return self._acknowledgement is not None and not self._acknowledgement.done
 
     def _send_acknowledgement(self) -> None:
         """Acknowledge without waiting. While one is under way, a later one may cover it."""
-        holding = self._held()
-        if self._done <= self._acknowledged or holding.end_now() is not None:
+        claim = self._held()
+        if self._done <= self._acknowledged or claim.loss() is not None:
             return
         with suppress(Overloaded):  # the next one covers it
             self._acknowledgement = self._resource.send(
-                TopicMachine.acknowledge, self._name, holding.token, self._done
+                TopicMachine.acknowledge, self._name, claim.token, self._done
             )
             self._acknowledged = self._done
 
     async def _leave(self) -> None:
-        holding, self._is_left = self._holding, True
+        claim, self._is_left = self._claim, True
         self._reader.close()
         self._asking.close()
-        if holding is not None and holding.counts:
+        self._resource.client.guarding.discard(self._task, self)
+        if claim is not None and claim.state in GRANTED:
             with suppress(FolkmootError):
                 self._send_acknowledgement()
-            await holding.give_back()
+            await claim.release()

@@ -12,11 +12,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
 from folkmoot.core.types import Consistency, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
-from folkmoot.primitives._options import Budget, ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._subscriptions import EVERYTHING
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
 from folkmoot.primitives.map_listing import EVENTS
@@ -87,7 +88,7 @@ class Tree(Mapped[V], Generic[V]):
     ) -> int | None:
         """Make each node from the top down, and start over if a client deletes one meanwhile."""
         self._client.check_alone(f"create(parents=True) of {self!r}")
-        budget, names = Budget(options.get("timeout")), path.split("/")
+        budget, names = Deadline(options.get("timeout")), path.split("/")
         made = ""
 
         async def grow(node: str, value: bytes, owned_by: int) -> int | None:
@@ -202,7 +203,7 @@ class Tree(Mapped[V], Generic[V]):
         Raises:
             Overloaded: The listing spans many pages and changes too quickly to complete.
         """
-        where, left = _checked(path) if path else "", Budget(options.get("timeout"))
+        where, left = _checked(path) if path else "", Deadline(options.get("timeout"))
         (names, after), _ = await self._read(TreeMachine.children, where, "", **options)
         if not after:
             return names

@@ -2583,7 +2583,12 @@ class Registry(Proxy[_registry.Registry]):
     """
 
     def register(
-        self, service: str, address: str, metadata: dict[str, Any] | None = None
+        self,
+        service: str,
+        address: str,
+        metadata: dict[str, Any] | None = None,
+        *,
+        timeout: Duration | None = None,
     ) -> Registration:
         """Register a service instance for the duration of a `with` block.
 
@@ -2591,6 +2596,7 @@ class Registry(Proxy[_registry.Registry]):
             service: The service name.
             address: The address at which clients reach the instance.
             metadata: Additional data, such as a version or zone.
+            timeout: Seconds that entering waits for the response. `None` means no limit.
 
         Returns:
             A context manager that yields the registration.
@@ -2598,7 +2604,9 @@ class Registry(Proxy[_registry.Registry]):
         Raises:
             UsageError: `service` is empty or not a string.
         """
-        return Registration(self._cluster, lambda: self._async.register(service, address, metadata))
+        return Registration(
+            self._cluster, lambda: self._async.register(service, address, metadata, timeout=timeout)
+        )
 
     def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]

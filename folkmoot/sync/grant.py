@@ -24,21 +24,21 @@ from inspect import (
 )
 from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
-from weakref import finalize, ref
+from weakref import finalize
 
-from folkmoot.core import loggers
-from folkmoot.core.errors import FolkmootError, LockTimeout, NotHeld, UsageError
+from folkmoot.core.client.blocks import Statements
+from folkmoot.core.errors import LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
 from folkmoot.primitives._guarded_grant import WrongFunction
+from folkmoot.sync.blocks import Block, statement_frame
+from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase, Proxy, open_sessions
+from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
-    Call,
     Caller,
-    before_the_end,
     end_daemon,
     is_left_behind,
     present_call,
@@ -50,7 +50,6 @@ from folkmoot.sync.thread import (
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster as AsyncCluster
 
-logger = loggers.general
 
 V = TypeVar("V")
 E = TypeVar("E", bound=_held.Entered)
@@ -63,9 +62,9 @@ class Grant:
     def __init__(self, cluster: ClusterBase, counterpart: _guarded_grant.Grant) -> None:
         self._cluster = cluster
         self._async = counterpart
-        self._body = _Body(counterpart, present_call().caller)
+        self._body = Holder(counterpart, present_call().caller)
         self._process = this_process()
-        self._entered: _Entered | None = None
+        self._entered: Block | None = None
         self._forgotten: finalize[..., Any] | None = None
 
     @property
@@ -127,9 +126,10 @@ class Grant:
     def __enter__(self) -> Self:
         undo = unless_left(self)
         self.check()
+        if self._body.block is None:  # otherwise `enter` raises, and the open block continues
+            undo.append(self._abandon)
         self._entered = self._body.enter()
-        undo.append(self._abandon)
-        self._async._holding.begin_body(this_caller())  # noqa: SLF001 - its other half
+        self._body.claim.enter(this_caller())
         if not self.held:  # revoked just before it had a body, it may have passed on already
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
@@ -143,7 +143,7 @@ class Grant:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._body.leave(self._entered)
+            self._body.leave()
             if self._process is this_process():
                 self._cluster.clean_up(partial(self._body_ended, this_caller(), error))
             elif error is None:
@@ -155,7 +155,6 @@ class Grant:
             raise
 
     async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
-        self._async._holding.end_body()  # noqa: SLF001 - its other half
         await self._before_release(caller)
         await self._async.body_ended(error)
 
@@ -168,7 +167,7 @@ class Grant:
 
     def _abandon(self) -> None:
         """Give back what nobody will, without waiting. Nothing happens where it is released."""
-        self._body.leave(self._entered)
+        self._body.leave()
         _end_as_cancelled(self._async, self._process)
 
     def __reduce__(self) -> NoReturn:
@@ -176,83 +175,6 @@ class Grant:
 
     def __repr__(self) -> str:
         return repr(self._async)
-
-
-class _Entered:
-    """A body that has begun. A `with` that is never left, as nobody has it any more, takes this
-    along, and then nothing is guarded.
-    """
-
-    def __init__(self, grant: _guarded_grant.Grant, lost: Lost) -> None:
-        self._grant = grant
-        self._lost = lost
-        self._caller = this_caller()
-        self._around = self._caller.call
-
-    def why_lost(self) -> FolkmootError | None:
-        """What calls from within the body raise; None while the grant is held."""
-        return self._grant.error_of_loss()
-
-    def ask_to_leave(self) -> None:
-        """The program ends. What waits for the loss should end as well."""
-        self._lost.set()
-
-    def end_wait(self) -> bool:
-        """The program ends. Revoke the grant if its body waits in a call; say whether it does."""
-        waits = self._caller.call is not self._around
-        if waits:
-            self._grant._holding.revoke(_guarded_grant.Ending("closed"))  # noqa: SLF001
-        return waits
-
-
-class _Body:
-    """What a grant tells the thread whose code it guards. From the grant's beginning to its end."""
-
-    def __init__(self, grant: _guarded_grant.Grant, owner: Caller) -> None:
-        self.lost = Lost(partial(_is_lost, grant, this_process()))
-        self.owner = owner
-        """Who has obtained the grant."""
-        self._grant = grant
-        self._caller: Caller | None = None
-        """Who runs it, while it is entered."""
-        self._around: Call[Any] | None = None
-        """The call in which that thread was when it began."""
-
-    def enter(self) -> _Entered:
-        """This thread begins to run it. It is guarded for as long as the result is held."""
-        if self._caller is not None:
-            raise UsageError(f"{self._grant!r} guards a body already")
-        self._caller = caller = this_caller()
-        self._around = caller.call
-        entered = _Entered(self._grant, self.lost)
-        caller.guards = [*_living(caller.guards), ref(entered)]
-        return entered
-
-    def leave(self, entered: _Entered | None) -> None:
-        """It has ended, perhaps in another thread."""
-        caller = self._caller
-        if caller is not None:
-            caller.guards = [one for one in _living(caller.guards) if one() is not entered]
-        self._caller = None  # last: interrupted before, it can be called again
-
-    def cancel(self) -> None:
-        """The grant has ended. From the event loop."""
-        self.lost.set()
-        caller, error = self._caller, self._grant.error_of_loss()
-        if caller is not None and error is not None:
-            if error.cause not in ("closed", "handed over"):  # by this program
-                text = "%s; the thread that it guards is told, and cannot be stopped"
-                logger.warning(text, error)
-            caller.interrupt(error, self._around)
-
-
-def _is_lost(grant: _guarded_grant.Grant, process: object) -> bool:
-    return process is not this_process() or grant.error_of_loss() is not None
-
-
-def _living(guards: list[ref[Any]]) -> list[ref[Any]]:
-    """Leave out those of a `with` that was never left."""
-    return [one for one in guards if one() is not None]
 
 
 class Term(Grant, Generic[V]):
@@ -472,7 +394,7 @@ def obtain_all(
         found, caller = await ask(), present_call().caller
         # A body that was asked to leave may need another lock to clean up, but no other job.
         is_job = any(isinstance(one, queue.Task) for one in found.values())
-        if found and is_left_behind(caller) and (is_job or not caller.living_guards()):
+        if found and is_left_behind(caller) and (is_job or not present_call().blocks):
             await _stay_behind(found.values())
         for name, counterpart in found.items():
             obtained[name] = grant = kind(cluster, counterpart)
@@ -531,7 +453,6 @@ def _end_as_cancelled(counterpart: _guarded_grant.Grant, process: object) -> Non
     """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
 
     async def drop() -> None:
-        counterpart._holding.end_body()  # noqa: SLF001 - its other half
         await counterpart.body_ended(asyncio.CancelledError())
 
     if process is this_process():  # a fork holds nothing of its parent's
@@ -551,33 +472,6 @@ async def _stay_behind(counterparts: Iterable[_guarded_grant.Grant]) -> None:
         with suppress(NotHeld):
             await counterpart.put_back()
     end_daemon()
-
-
-class _Sessions:
-    """Those of this process, as its end sees them."""
-
-    def ask_holders(self, me: Caller) -> bool:
-        """Ask the other threads to give back what they hold; tell whether there are any."""
-        found = False
-        for client in (one.cluster.client for one in open_sessions() if one.is_started):
-            client.is_ending = True
-            for holding in client.guards:
-                if not isinstance(holding, _guarded_grant.Holding):
-                    continue
-                body = holding.body if isinstance(holding.body, _Body) else None
-                who = holding.task or (body and body.owner)
-                if isinstance(who, Caller) and who is not me and who.is_alive:
-                    found = True
-                    if body is not None:
-                        body.lost.set()
-        return found
-
-    async def close(self) -> None:
-        """Close all."""
-        await asyncio.gather(*(one.close() for one in open_sessions()), return_exceptions=True)
-
-
-before_the_end(_Sessions())
 
 
 def counterpart_of(grant: Any) -> Any:
@@ -622,24 +516,21 @@ def call_under(
     """Return what calls `function(grant)` in the thread that waits for this: its guarded body."""
 
     async def lead(counterpart: Any) -> R:
-        term, call, holding = kind(cluster, counterpart), present_call(), counterpart._holding  # noqa: SLF001
+        term, call = kind(cluster, counterpart), present_call()
         if is_left_behind(call.caller):
             await _stay_behind([counterpart])
 
         def body() -> R:
-            entered = term._body.enter()  # noqa: SLF001
             try:
+                term._entered = term._body.enter()  # noqa: SLF001
                 answer = function(term)
             finally:
-                term._body.leave(entered)  # noqa: SLF001
+                term._body.leave()  # noqa: SLF001
             return finished_answer(function, answer)
 
-        holding.end_body()  # not this task runs it, but the thread
-        holding.begin_body(call.caller)
         try:
             result: R = await call.call_back(body, term._body.cancel)  # noqa: SLF001
         finally:
-            holding.end_body()
             await term._before_release(call.caller)  # noqa: SLF001
         return result
 
@@ -651,19 +542,21 @@ class Entered(Proxy[E]):
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], E]) -> None:
         super().__init__(cluster, make)
-        self._held: list[tuple[Caller, Grant]] = []
-        """Those that were entered by `with`, each with the thread that did so."""
+        self._statements = Statements[object]()
+        self._held: dict[object, Grant] = {}
+        """The grants of its open `with` statements, by claim."""
 
     def __enter__(self) -> Grant:
-        undo, caller = unless_left(self), this_caller()
+        undo, frame = unless_left(self), statement_frame()
         grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain())
-        entered = caller, grant
+        claim = grant._body.claim  # noqa: SLF001 - of this module
         try:
-            undo.append(lambda: self._undo_enter(entered))
-            self._held.append(entered)
+            undo.append(lambda: self._undo_enter(claim, grant))
+            self._held[claim] = grant
+            self._statements.add(claim, frame)
             return grant.__enter__()
         except BaseException:
-            self._undo_enter(entered)
+            self._undo_enter(claim, grant)
             raise
 
     @watched
@@ -673,24 +566,19 @@ class Entered(Proxy[E]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._take().__exit__(kind, error, trace)
-
-    def _undo_enter(self, entered: tuple[Caller, Grant]) -> None:
-        with suppress(ValueError):
-            self._held.remove(entered)
-        _give_back(entered[1])
-
-    def _take(self) -> Grant:
-        """Return what the `with` that is being left has obtained, and forget it."""
-        caller, held = this_caller(), self._held.copy()  # other threads change it
-        mine = [one for one in held if one[0] is caller] or (held if len(held) == 1 else [])
-        if not mine:
+        blocks = this_process().blocks.enclosing(this_caller())
+        claim = self._statements.take(statement_frame(), [one.subject for one in blocks])
+        if claim is None:
             raise UsageError(
-                f"{self!r} was entered by several threads, and is left in another: use its hold()"
+                f"{self!r} has {len(self._held)} open blocks, and this code entered none of them: "
+                "enter and leave the object that its hold() returns"
             )
-        entered = mine[-1]
-        self._held.remove(entered)
-        return entered[1]
+        self._held.pop(claim).__exit__(kind, error, trace)
+
+    def _undo_enter(self, claim: object, grant: Grant) -> None:
+        self._statements.discard(claim)
+        self._held.pop(claim, None)
+        _give_back(grant)
 
 
 def exclusive(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 import attrs
 
@@ -12,7 +12,9 @@ from folkmoot.primitives import _watch, topic
 from folkmoot.primitives._subscription import Gap
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.topic import Message, TopicItem
+from folkmoot.sync.blocks import Block
 from folkmoot.sync.proxy import ClusterBase, Reader
+from folkmoot.sync.thread import this_caller
 
 C = TypeVar("C")
 V = TypeVar("V")
@@ -99,6 +101,12 @@ class Consumer(Reader[topic.Consumer[V], Delivery[V] | Resync[Gap]], Generic[V])
             NotHeld: The consumer has lost the cursor.
         """
         self._run(lambda: self._async.acknowledge(revision, token))
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self._block = Block(this_caller(), self._async, lambda: None)  # detects re-entry
+        self._process.blocks.enter(self._block)
+        return self
 
     def _item(self, item: Any) -> Any:
         if isinstance(item, topic.Delivery):

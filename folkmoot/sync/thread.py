@@ -8,8 +8,8 @@ it anyway.
     a thread: run(function) --call_soon_threadsafe--> a task awaits function()
               waits in a lock <------release--------- its result, or what it raised
 
-A CALLER is a thread, with the calls that it waits for and the grants that guard the code it runs.
-When one of these grants is lost, the calls that it waits for are cancelled and raise LockLost (or
+A CALLER is a thread that calls into the loop. Each call knows the blocks that enclose it
+(`blocks.py`). When a block's grant is lost, the calls inside are cancelled and raise LockLost (or
 LeadershipLost), and so does each later call, until the guarded body is left: what cancellation is
 for a task. Code that calls nothing here is not stopped; it has `held.lost` and `held.check()`.
 
@@ -35,14 +35,16 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Generic, NoReturn, Protocol, TypeVar
-from weakref import WeakSet, ref
+from weakref import ref
 
 import anyio
 import anyio.lowlevel
 import anyio.to_thread
 
+from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.usage_hints import warn
+from folkmoot.sync.blocks import Block, Blocks
 from folkmoot.sync.log_thread import LogThread
 from folkmoot.transport.backend import ON_BEHALF_OF
 
@@ -61,32 +63,13 @@ _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
 """Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
 
 
-class Guarding(Protocol):
-    """A grant that guards the code of a thread."""
-
-    def why_lost(self) -> FolkmootError | None:
-        """What is raised in that code, once the grant is lost."""
-
-    def ask_to_leave(self) -> None:
-        """The program ends: let the code know, which still holds the grant."""
-
-    def end_wait(self) -> bool:
-        """The program ends: have the call raise in which the code waits; False if there is none."""
-
-
 class Caller:
     """A thread, as it uses this package. Only the thread itself changes it."""
 
-    __slots__ = ("__weakref__", "call", "guards", "thread")
+    __slots__ = ("__weakref__", "thread")
 
     def __init__(self) -> None:
         self.thread = threading.current_thread()
-        self.call: Call[Any] | None = None
-        """What it waits for: the innermost, which knows the one around it."""
-        self.guards: list[ref[Guarding]] = []
-        """What guards the code that it runs: the innermost last. Held by the `with` itself, so that
-        one which is never left, as nobody has it any more, guards nothing.
-        """
 
     @property
     def is_alive(self) -> bool:
@@ -95,29 +78,10 @@ class Caller:
             return self.thread.is_alive()
         return self.thread in threading.enumerate()
 
-    def why_interrupted(self) -> FolkmootError | None:
-        """What its calls raise, as a grant that guards its code is lost. None: none is."""
-        losses = [guard.why_lost() for guard in self.living_guards()]
-        return next(filter(None, losses), None)
-
-    def living_guards(self) -> list[Guarding]:
-        """The `guards`, without those whose `with` was never left."""
-        return [guard for found in self.guards if (guard := found()) is not None]
-
-    def interrupt(self, error: FolkmootError, around: Call[Any] | None) -> None:
-        """Cancel all that it waits for within the body that is told, which began in the call
-        `around`: `queue.run`, say, and the call that its job makes. From the event loop's thread.
-        """
-        call = self.call
-        while call is not None and call is not around:
-            call.interrupt(error)
-            call = call.outer
-
 
 class _Local(threading.local):
-    def __init__(self, callers: WeakSet[Caller]) -> None:
+    def __init__(self) -> None:
         self.caller = Caller()
-        callers.add(self.caller)
 
 
 def this_caller() -> Caller:
@@ -152,8 +116,8 @@ class Call(Generic[R]):
         "_thread",
         "_undo",
         "_value",
+        "blocks",
         "error",
-        "outer",
     )
 
     def __init__(
@@ -162,11 +126,12 @@ class Call(Generic[R]):
         thread: LoopThread,
         function: Callable[[], Awaitable[R]],
         undo: Callable[[R], Awaitable[object]] | None,
+        blocks: list[Block],
         *,
         is_interruptible: bool,
     ) -> None:
-        self.outer = caller.call
-        """The call whose function makes this one; or a signal's handler does."""
+        self.blocks = blocks
+        """The blocks that enclose it."""
         self.error: BaseException | None = None
         self._caller = caller
         self._thread = thread
@@ -228,6 +193,11 @@ class Call(Generic[R]):
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
         _PRESENT.set(ref(self))
+        if self.blocks:
+            ENCLOSING.set([block.subject for block in self.blocks])
+            for block in self.blocks:
+                block.calls.add(self.interrupt)
+            self._notice_loss()
         self.error = self._interruption
         try:
             if self.error is None:
@@ -241,6 +211,9 @@ class Call(Generic[R]):
             self.error = _ended() if self._thread.is_closing else error  # else the application's
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
+        for block in self.blocks:
+            block.calls.discard(self.interrupt)
+        self.blocks = []
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
         self._task, self._scope, self._is_over = None, None, True
         if self._is_abandoned:
@@ -313,10 +286,14 @@ class Call(Generic[R]):
             raise outcome[1]
         return outcome[0]
 
+    def _notice_loss(self) -> None:
+        """Consult the clock, as the event loop may not have noticed a loss yet."""
+        for block in self.blocks:
+            if (lost := block.why_lost()) is not None:
+                self.interrupt(lost)
+
     async def _end_if_interrupted(self) -> None:
-        lost = self._caller.why_interrupted()  # by the clock, before the event loop has noticed
-        if lost is not None:
-            self.interrupt(lost)
+        self._notice_loss()
         await anyio.lowlevel.checkpoint_if_cancelled()
 
 
@@ -476,9 +453,8 @@ class Process:
         self.number = os.getpid()
         self.thread: LoopThread | None = None
         self.lock = threading.RLock()
-        self.callers: WeakSet[Caller] = WeakSet()
-        """All its threads that have used this package, and live."""
-        self.local = _Local(self.callers)
+        self.local = _Local()
+        self.blocks = Blocks()
 
     def start(self) -> LoopThread:
         """Return the thread; start it if this is the first call."""
@@ -518,21 +494,14 @@ def run(
     caller, thread = process.local.caller, process.thread or process.start()
     if thread.is_here:
         raise UsageError("this runs in the event loop of folkmoot.sync, and may not wait for it")
-    call = Call(caller, thread, function, undo, is_interruptible=is_interruptible)
-    # A signal's handler may raise between any two steps: what has begun is abandoned then. The call
-    # is known before the look at the guards, so that a loss is noticed by one or the other.
+    blocks = process.blocks.enclosing(caller)
+    call = Call(caller, thread, function, undo, blocks, is_interruptible=is_interruptible)
+    del blocks  # a traceback must not keep them open
+    # A signal's handler may raise between any two steps: what has begun is abandoned then.
     try:
-        caller.call = call
-        if is_interruptible and caller.guards:
-            lost = caller.why_interrupted()
-            if lost is not None:
-                raise lost.with_traceback(None)
         thread.post(call.start)
-        value = call.wait()
-        caller.call = call.outer
-        return value
+        return call.wait()
     except BaseException as error:
-        caller.call = call.outer
         if error is not call.error and process is _PROCESS:
             with suppress(ClosedError):
                 thread.post(call.abandon)
@@ -589,6 +558,9 @@ class AtTheEnd(Protocol):
 
     def ask_holders(self, me: Caller) -> bool:
         """Ask the other threads to give back what they hold; tell whether there are any."""
+
+    def end_waits(self, me: Caller) -> bool:
+        """Revoke the grants of other threads that wait in a call; tell whether there are any."""
 
     async def close(self) -> None:
         """Close all."""
@@ -659,7 +631,7 @@ def _end() -> None:
         # locks to others too early. Left open, they expire after that.
         thread.is_closing = await _have_left(me)
         # Who waits in a call cannot look at `lost`. Not earlier: the call may be its cleaning up.
-        if not thread.is_closing and [one for one in _guards_beside(me) if one.end_wait()]:
+        if not thread.is_closing and [one for one in _AT_THE_END if one.end_waits(me)]:
             thread.is_closing = await _have_left(me)
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
@@ -681,18 +653,9 @@ async def _have_left(me: Caller) -> bool:
     return False
 
 
-def _guards_beside(me: Caller) -> list[Guarding]:
-    others = [caller for caller in _PROCESS.callers.copy() if caller is not me]
-    return [guard for caller in others for guard in caller.living_guards()]
-
-
 def _ask_to_leave(me: Caller) -> bool:
     """Ask the code of other threads that holds grants to leave; tell whether some still runs."""
-    guards = _guards_beside(me)
-    for guard in guards:
-        guard.ask_to_leave()
-    holding = [sessions.ask_holders(me) for sessions in _AT_THE_END]
-    return bool(guards) or any(holding)
+    return bool([one for one in _AT_THE_END if one.ask_holders(me)])
 
 
 def _before_fork() -> None:

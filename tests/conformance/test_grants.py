@@ -80,9 +80,8 @@ async def test_several_locks_are_all_held_or_none(cluster: Any, join: Join) -> N
         with pytest.raises(folkmoot.LockTimeout, match="the lock 'b' "):
             async with cluster.locks("a", "b", timeout=0.05):
                 pytest.fail("entered")
-        await cluster.lock("a").acquire(timeout=30)
         with pytest.raises(folkmoot.UsageError, match="wait for itself"):
-            async with cluster.locks("c", "a"):
+            async with cluster.lock("a").hold(timeout=30), cluster.locks("c", "a"):
                 pytest.fail("entered")
         await cluster.lock("c").acquire_nowait()
 

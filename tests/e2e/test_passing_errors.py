@@ -8,7 +8,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.exits import ExitCode
-from folkmoot.primitives._acquire import Claims
+from folkmoot.primitives._acquire import Acquisition
 
 pytestmark = pytest.mark.e2e
 
@@ -17,14 +17,14 @@ pytestmark = pytest.mark.e2e
 def refusals(monkeypatch: pytest.MonkeyPatch) -> list[Exception]:
     """What the next claims end with, one each."""
     errors: list[Exception] = []
-    obtain = Claims.obtain
+    obtain = Acquisition.obtain
 
     async def refuse(*args: Any, **options: Any) -> None:
         if errors:
             raise errors.pop(0)
         await obtain(*args, **options)
 
-    monkeypatch.setattr(Claims, "obtain", refuse)
+    monkeypatch.setattr(Acquisition, "obtain", refuse)
     return errors
 
 

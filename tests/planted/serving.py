@@ -22,8 +22,8 @@ from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.primitives._claim import Claim as ClientClaim
 from folkmoot.primitives._grant_queue import Claim, GrantQueue, Tokens
-from folkmoot.primitives._guarded_grant import Holding
 from tests.planted.registry import Hidden, plants
 from tests.sim.watched import WatchedRaft
 
@@ -92,8 +92,8 @@ def fences_not_checked(*_: Any) -> None:
 
 
 @plants(
-    Holding,
-    "send_withdraw",
+    ClientClaim,
+    "undo",
     test="test_bug_i4_a_cancelled_acquire_leaves_no_ghost",
     hidden=Hidden.NOT_RUN,
 )

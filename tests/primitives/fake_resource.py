@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -19,6 +20,9 @@ from anyio.lowlevel import checkpoint
 from folkmoot.core.client.resource import name_of
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
+from folkmoot.core.session.effects import StateChange
+from folkmoot.core.session.events import LAST_EVENTS
+from folkmoot.core.session.requests import Ending, RequestTable
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Consistency
 from tests.primitives.harness import Harness
@@ -29,6 +33,7 @@ class FakeCall:
 
     def __init__(self, run: Callable[[], Awaitable[Any]]) -> None:
         self.waiter = self
+        self.number, self.sequence, self.error = 1, 1, None
         self._run = run
         self._answers: list[Any] = []
 
@@ -36,6 +41,9 @@ class FakeCall:
         if not self._answers:
             self._answers.append(await self._run())
         return self._answers[0]
+
+    def withdraw(self):
+        return False
 
 
 class FakeResource:
@@ -48,6 +56,8 @@ class FakeResource:
         self.type_name = harness.kind.type_name
         self.client = SimpleNamespace(
             directory=SimpleNamespace(query=self._owes_resync),
+            requests=RequestTable(SimpleNamespace(outbox={})),
+            random=Random(1),
             numbers=itertools.count(1),
             config=ClientConfig(),
             limits=LimitsConfig(),
@@ -55,19 +65,11 @@ class FakeResource:
             check_alone=lambda what: None,
             describe_connection=lambda: "no connection",
         )
-        self.listeners: list[Any] = []
         self.meanwhile: Callable[[], None] = lambda: None
         self.events_seen = 0
         """How many events were on the wire."""
         self.issued: list[str] = []
         self._delivered = 0
-
-    def listen(self, listener: Any) -> None:
-        assert listener not in self.listeners
-        self.listeners.append(listener)
-
-    def unlisten(self, listener: Any) -> None:
-        self.listeners.remove(listener)
 
     async def command(
         self, operation: Any, *args: Any, timeout: Any = None, fence: Any = None
@@ -109,14 +111,14 @@ class FakeResource:
         return False, self.harness.index
 
     def send(self, operation: Any, *args: Any, fence: Any = None) -> FakeCall | None:
-        if name_of(operation, "command") == "wait_for":
+        if name_of(operation, "command") in ("wait_for", "subscribe"):
             return FakeCall(lambda: self.command(operation, *args))
         self.issued.append(name_of(operation, "command"))
         self.harness.command(self.session, name_of(operation, "command"), *args)
         self.deliver()
         return None
 
-    def insist(self, operation: Any, *args: Any, is_needed: Any = None) -> None:
+    def undo(self, operation: Any, *args: Any) -> None:
         self.send(operation, *args)
 
     # What happens to it:
@@ -132,8 +134,10 @@ class FakeResource:
 
     def tell(self, index: int, kind: str, payload: Any = None) -> None:
         self.events_seen += 1
-        for listener in list(self.listeners):
-            listener.on_event(index, kind, payload)
+        if kind in LAST_EVENTS:
+            self.client.requests.resource_ended(self, Ending(kind, index, payload))
+        else:
+            self.client.requests.publish(self, index, kind, payload)
 
     def cut(self) -> None:
         """The servers cut the session's subscriptions: what it has not received is dropped."""
@@ -150,8 +154,7 @@ class FakeResource:
         self.state(ConnectionState.CONNECTED)
 
     def state(self, state: ConnectionState) -> None:
-        for listener in list(self.listeners):
-            listener.on_state(state, "the test")
+        self.client.requests.state_changed(StateChange(state, "the test", self.session))
 
 
 def resource_of(kind: type[Machine]) -> Any:

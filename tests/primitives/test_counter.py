@@ -121,7 +121,7 @@ async def test_waiting_until_the_value_is_there() -> None:
             five = other.revision
             await other.add(2)
         assert found == [Reading(5, five), Reading(7, other.revision), Reading(7, other.revision)]
-        assert n._resource.listeners == {}
+        assert n._resource.client.requests.all() == []
 
 
 async def waiters(it: Live) -> int:
@@ -140,7 +140,7 @@ async def test_who_stops_waiting_is_withdrawn_from_the_log() -> None:
             await n.wait_for(at_most=-1)
         await n.add(0)
         assert await waiters(it) == 0
-        assert n._resource.listeners == {}
+        assert n._resource.client.requests.all() == []
 
 
 async def test_waiting_goes_on_under_the_next_session() -> None:
@@ -188,7 +188,7 @@ async def test_a_closed_client_ends_the_waiting() -> None:
 
         tasks.start_soon(wait)
         await anyio.wait_all_tasks_blocked()
-    assert n._resource.listeners == {}
+    assert n._resource.client.requests.all() == []
 
 
 @pytest.mark.parametrize("gap", [0, 1])

@@ -3,7 +3,6 @@
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
 from datetime import timedelta
-from types import SimpleNamespace
 
 import anyio
 import anyio.lowlevel
@@ -11,6 +10,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.client.client import Client
+from folkmoot.core.client.resource import Undo
 from folkmoot.core.errors import (
     ElectionTimeout,
     LeadershipLost,
@@ -21,7 +21,6 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.primitives._grant_queue import GrantQueue
-from folkmoot.primitives._guarded_grant import Holding
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.election import Elected, Proclaimed, Term, Vacant
 from folkmoot.testing import Simulation, simulate
@@ -393,15 +392,12 @@ async def test_a_resignation_behind_a_release_cancels_nothing() -> None:
 def test_resign_waits_for_the_release_no_longer_than_its_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    unanswered = SimpleNamespace(wait=anyio.sleep_forever)
-
     async def main(simulation: Simulation) -> None:
         async with folkmoot.open() as cluster:
             await cluster.election("e").acquire()
             began = simulation.time
             with monkeypatch.context() as patch:
-                patch.setattr(Holding, "send_withdraw", lambda _: unanswered)
-                patch.setattr(Holding, "let_go", lambda _: None)
+                patch.setattr(Undo, "issue", lambda call: call)
                 assert await cluster.election("e").resign(timeout=0.2) == 1
             assert 0.2 <= simulation.time - began < 0.21
 

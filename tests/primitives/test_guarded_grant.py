@@ -15,6 +15,7 @@ from folkmoot.core.errors import (
     LockLost,
     SessionExpired,
 )
+from folkmoot.core.session.requests import Ending
 from folkmoot.primitives._guarded_grant import Grant
 from folkmoot.primitives.lock import Lock
 from tests.primitives.rig import Cluster, holder_and_waiters, lock, rig
@@ -64,7 +65,7 @@ async def test_bug_i4_a_cancelled_acquire_leaves_no_ghost(moment: str) -> None:
                 await cluster.settle()
             if moment == "granted":  # and the event is on its way
                 cluster.server.hold()
-                grant._holding._send_release()
+                grant._claim._send_release()
                 await cluster.settle()
             scope.cancel()
             await cluster.settle()
@@ -101,11 +102,11 @@ async def test_bug_i4_a_cancellation_in_any_turn_leaves_the_lock_free(what: str)
 
             async with anyio.create_task_group() as tasks:
                 scope = await start(cluster, tasks, hold)
-                grant._holding._send_release()
+                grant._claim._send_release()
                 for _ in range(turns):
                     await anyio.lowlevel.checkpoint()
                 scope.cancel()
-            grant._holding.forget()
+            grant._claim.on_end(Ending("expired"))
             outcomes.add(bool(got))
             if got and what == "acquire":
                 await got[0].release()
@@ -128,7 +129,7 @@ async def test_a_cancelled_holder_in_waiting_passes_the_lock_on_in_its_withdrawa
             tasks.start_soon(third)
             await cluster.settle()
             cluster.server.hold()
-            grant._holding._send_release()
+            grant._claim._send_release()
             await cluster.settle()
             index = cluster.server.multiplexer.index
             scope.cancel()
@@ -191,7 +192,7 @@ async def test_a_wait_survives_a_new_connection() -> None:
             tasks.start_soon(wait)
             await cluster.settle()
             cluster.server.mute = True  # the grant's event is lost with the connection
-            grant._holding._send_release()
+            grant._claim._send_release()
             await cluster.settle()
             cluster.server.mute = False
             cluster.server.cut()
@@ -288,7 +289,7 @@ async def test_check_in_a_thread() -> None:
         with pytest.raises(LockLost):
             async with lock(client) as held:
                 await anyio.to_thread.run_sync(held.check)
-                held._holding.on_lost("expired", 0)
+                held._claim.on_end(Ending("expired"))
                 with anyio.CancelScope(shield=True), pytest.raises(LockLost):
                     await anyio.to_thread.run_sync(held.check)
 

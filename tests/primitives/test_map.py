@@ -12,6 +12,7 @@ import attrs
 import pytest
 from anyio.abc import TaskStatus
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     ClosedError,
@@ -26,7 +27,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.primitives import map_machine
 from folkmoot.primitives._modify_turns import turn
-from folkmoot.primitives._options import Budget
 from folkmoot.primitives._subscriptions import PREFIX_LENGTH_MAX
 from folkmoot.primitives._values import DecodeError, Undecodable
 from folkmoot.primitives.counter import Counter
@@ -164,7 +164,7 @@ async def test_who_waits_for_his_turn_to_modify_does_so_within_his_timeout() -> 
         m = it.map()
 
         async def change(task_status: TaskStatus[None]) -> None:
-            async with turn(m._resource, "k", Budget(None)):
+            async with turn(m._resource, "k", Deadline(None)):
                 task_status.started()
                 await anyio.sleep_forever()
 
@@ -300,7 +300,7 @@ async def test_a_listing_longer_than_a_page_and_one_that_must_end(
         await m.set_many({f"{number:03}": number for number in range(50)})
         assert await m.items() == [(f"{number:03}", number) for number in range(50)]
         assert await m.keys(limit=20) == [f"{number:03}" for number in range(20)]
-        assert m._resource.listeners == {}
+        assert m._resource.client.requests.all() == []
         described = await m.describe()
         assert described.watchers == 0  # the subscription was given back
         it.server.hold()
@@ -334,7 +334,7 @@ async def test_a_listing_of_many_pages_ends_within_its_timeout(
     resource.command = lambda *args: anyio.sleep_forever()
     with pytest.raises(OperationTimeout, match="<Map 'fake' of msgpack> was not listed"):
         await Map(resource).items(timeout=0.01)
-    assert resource.listeners == []
+    assert resource.client.requests.all() == []
 
 
 async def test_values_that_are_too_much_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -508,7 +508,7 @@ async def test_a_name_of_another_type_is_an_error_that_names_both() -> None:
         with pytest.raises(ResourceTypeError, match="'m' is of type map, not counter"):
             async with counter.watch():
                 pass
-        assert counter._resource.listeners == {}
+        assert counter._resource.client.requests.all() == []
 
 
 async def test_describe_and_repr() -> None:

@@ -143,7 +143,7 @@ async def follow(
                     assert isinstance(change, Deleted)
                     del state[change.key]
         assert state == world.at(world.harness.index, prefix)
-    assert world.resource.listeners == []
+    assert world.resource.client.requests.all() == []
     assert not world.harness.machine._subscriptions  # type: ignore[attr-defined]
 
 

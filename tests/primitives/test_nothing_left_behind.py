@@ -15,6 +15,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core import choice
+from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
@@ -334,7 +335,7 @@ def test_numbers_of_requests_begin_anew_and_pass_over_those_in_use(monkeypatch: 
         kept = await semaphore.acquire()
         for _ in range(7):
             async with semaphore.hold(timeout=1) as held:
-                assert kept._holding.request != held._holding.request <= 3
+                assert kept._claim.key != held._claim.key <= 3
         assert (await semaphore.describe()).held == 1
         latch = a.latch("l", count=1)
         async with anyio.create_task_group() as tasks, a.map("m").watch() as changes:
@@ -371,7 +372,7 @@ def test_a_cancellation_that_comes_together_with_the_loss_of_a_lock_is_not_swall
 
         working = asyncio.create_task(work())
         await anyio.sleep(1)
-        grant._holding.on_lost("expired", 0)
+        grant._claim.on_end(Ending("expired"))
         working.cancel()
         await asyncio.wait([working])
         assert working.cancelled()
@@ -416,7 +417,7 @@ def test_a_get_does_not_return_an_item_that_was_lost_before_its_acknowledgement(
         queue = a.queue("q")
         await queue.put(1)
         task = await queue.obtain()
-        task._holding.on_lost("expired", 0)  # between the two steps of `wait_any(queue.get)`
+        task._claim.on_end(Ending("expired"))  # between the two steps of `wait_any(queue.get)`
         with pytest.raises(folkmoot.NotHeld):
             await queue._got(task)
 
@@ -558,26 +559,6 @@ def test_a_reader_that_is_closed_under_overload_unsubscribes(is_topic: bool) -> 
     simulate(main, seed=1)
 
 
-def test_an_unsubscription_that_missed_its_resource_is_not_repeated_behind_a_new_watch() -> None:
-    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
-        pipeline = a.client.core.pipeline
-        async with a.map("m").watch():
-            pass
-        (refused,) = pipeline.outbox.values()
-        await anyio.sleep(0.1)
-        async with a.map("m").watch() as changes:
-            refused.error = folkmoot.ResourceDeleted("gone")
-            refused._resource_id = -1  # type: ignore[attr-defined]
-            refused.waiter = type(refused.waiter)()  # type: ignore[attr-defined]
-            refused.finished()
-            await anyio.sleep(1)
-            await b.map("m").set("k", 1)
-            with anyio.fail_after(1):
-                await anext(changes)
-
-    run(program)
-
-
 def test_a_wait_without_a_timeout_does_not_time_out_when_a_hand_over_loses_the_session() -> None:
     async def leave(simulation: Simulation) -> None:
         async with folkmoot.open() as cluster:
@@ -706,7 +687,7 @@ def test_a_wait_that_is_refused_before_it_is_sent_leaves_no_listener() -> None:
         await a.delete("l")
         with pytest.raises(folkmoot.ResourceDeleted):
             await latch.wait()
-        assert not latch._resource.listeners
+        assert not latch._resource.client.requests.all()
 
     run(program)
 
@@ -719,7 +700,7 @@ def test_a_watch_too_many_leaves_no_listener(monkeypatch: pytest.MonkeyPatch) ->
         async with flags.watch():
             with pytest.raises(folkmoot.LimitExceeded):
                 await flags.watch().__aenter__()
-        assert not flags._resource.listeners
+        assert not flags._resource.client.requests.all()
 
     run(program)
 

@@ -13,6 +13,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.primitives._claim import Outcome
 from folkmoot.primitives.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
@@ -534,7 +535,7 @@ async def test_an_item_comes_again_whatever_is_wrong_with_giving_it_back(cluster
     async with queue.take() as task:
         await task.fail(is_hopeless=None)
     task = await queue.take(timeout=60).obtain()
-    task._has_failed = lambda *_: setattr(task._holding, "how", ("nonsense",))
+    task._failure = lambda *_: Outcome(QueueMachine.nack, ("nonsense",))
     with pytest.raises(folkmoot.NotHeld):
         await task.fail()
     assert await queue.get(timeout=60) == "job"

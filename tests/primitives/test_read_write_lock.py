@@ -105,10 +105,11 @@ async def test_a_reader_that_stays_too_long_is_cancelled_and_a_writer_has_it_the
 async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for() -> None:
     async with rig() as cluster:
         mine = lock(await cluster.client())
-        first, _ = await mine.acquire_read(), await mine.acquire_read(timeout=0)
-        await first.release()
-        with pytest.raises(UsageError, match="would wait for itself"):
-            await mine.acquire_write()
+        first = await mine.acquire_read()
+        async with mine.read(timeout=0):
+            await first.release()
+            with pytest.raises(UsageError, match="would wait for itself"):
+                await mine.acquire_write()
 
 
 async def test_tokens_go_on_rising_behind_a_deletion() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.errors import ConditionFailed
-from folkmoot.primitives._guarded_grant import Ending
+from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
@@ -176,7 +176,7 @@ def test_a_grant_that_is_lost_as_the_job_is_to_begin_is_no_error_of_the_job(
     async def lose_first(self: folkmoot.Schedule, due: float, *, waits: bool) -> folkmoot.Firing:
         firing = await fire(self, due, waits=waits)
         if due == 60:
-            firing._holding.revoke(Ending("expired"))
+            firing._claim.revoke(Ending("expired"))
         return firing
 
     async def main(simulation: Simulation) -> None:

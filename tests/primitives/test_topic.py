@@ -14,6 +14,7 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     UsageError,
 )
+from folkmoot.core.session.requests import Ending
 from folkmoot.primitives import _subscription
 from folkmoot.primitives._subscription import Gap
 from folkmoot.primitives._values import Undecodable
@@ -124,7 +125,7 @@ async def test_a_reader_goes_on_where_it_was(loss: str) -> None:
             if loss == "expired":
                 cluster.expire(a)
             elif loss == "cut":
-                messages._reader.on_event(0, "resync", None)
+                messages._reader._request.on_event(0, "resync", None)
             else:
                 cluster.server.mute = True
             await topic(b).publish("3") if loss != "connection" else None
@@ -207,7 +208,7 @@ async def test_the_end_of_topic_client_and_reader() -> None:
         with pytest.raises(UsageError):
             await anext(topic(a).subscribe())
         async with topic(a).subscribe() as messages:
-            messages._reader.on_event(9, "deleted", None)
+            messages._reader.end(Ending("deleted", 9))
             with pytest.raises(ResourceDeleted):
                 await anext(messages)
         async with cluster.transient("t") as client:

@@ -15,7 +15,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives import _watch
-from folkmoot.primitives._watch import Resync, feed_of
+from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.counter import Counted, Counter, CounterMachine
 from folkmoot.primitives.map import Changed, Map, MapMachine
 from tests.primitives.fake_resource import resource_of
@@ -45,17 +45,17 @@ class World:
 
 async def test_proxies_of_one_resource_share_a_feed_and_a_subscription() -> None:
     world = World()
-    assert feed_of(world.resource) is feed_of(world.resource)
     async with world.counter.watch() as one:
         async with world.again.watch() as two:
             index = world.do("add", 5)
             assert await anext(one) == await anext(two) == Counted(5, 0, index)
+        assert one._feed is two._feed
         assert world.resource.events_seen == 1
         assert world.subscribed()  # the first one still needs it
         world.do("add", 1)
         assert await anext(one) == Counted(6, 5, world.harness.index)
     assert not world.subscribed()
-    assert world.resource.listeners == []
+    assert world.resource.client.requests.all() == []
     assert world.resource.issued == ["subscribe", "subscribe", "unsubscribe"]
 
 
@@ -263,7 +263,7 @@ async def test_an_error_on_entering_leaves_nothing_behind() -> None:
     with pytest.raises(ResourceDeleted):
         async with world.counter.watch():
             pass
-    assert world.resource.listeners == []
+    assert world.resource.client.requests.all() == []
 
 
 async def test_events_of_other_kinds_are_not_for_watches() -> None:

@@ -392,7 +392,12 @@ class Run:
             left.append(error)
         for user in self.world.users:
             client = user.cluster.client
-            left += [*client.guards, *client.listeners, *client.guarding.values()]
+            left += [
+                *client.requests.all(),
+                *client.requested,
+                *client.stopped_blocks,
+                *client.guarding.values(),
+            ]
             stats = user.cluster.stats()
             if client.open_choices or stats.waiting or stats.in_flight:
                 left.append(stats)

@@ -8,11 +8,9 @@ import attrs
 import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
-from folkmoot.core.client.client import Client
 from folkmoot.core.session.resources import Targets
-from folkmoot.primitives._acquire import OpenClaim
-from folkmoot.primitives._guarded_grant import Holding
-from folkmoot.primitives._kept import _Rejoin
+from folkmoot.primitives._claim import Claim
+from folkmoot.primitives._kept import _Member
 from folkmoot.primitives._subscription import Subscription
 from folkmoot.primitives._watch import Watch
 from folkmoot.primitives.queue import Task
@@ -65,13 +63,13 @@ async def _time_out(*_: object, **options: object) -> None:
 @pytest.mark.parametrize(
     ("owner", "name", "planted", "step", "mishap", "noticed"),
     [
-        (OpenClaim, "give_up", lambda self: self.holding.forget(), "lock", "cancel", "hang|left"),
-        (Holding, "on_lost", _nothing, "lock", "close", "too many hold"),
-        (Client, "remove_guard", _nothing, "semaphore", "cancel scope", "left over"),
+        (Claim, "undo", _nothing, "lock", "cancel", "hang|left"),
+        (Claim, "on_end", _nothing, "lock", "close", "too many hold"),
+        (Claim, "_unregister", _nothing, "semaphore", "cancel scope", "left over"),
         (Targets, "leave_all_but", _nothing, "barrier", "hand over", "ResourceDeleted"),
         (Watch, "cut", lambda self: self._buffer.clear(), "write_map", "slow", "not fit|behind"),
-        (Subscription, "_cut", _nothing, "publish", "partition", "subscriber"),
-        (_Rejoin, "on_state", _nothing, "register", "pause", "not listed"),
+        (Subscription, "cut", _nothing, "publish", "partition", "subscriber"),
+        (_Member, "on_new_session", _nothing, "register", "pause", "not listed"),
         (Task, "put_back", Task.release, "queue", "cancel", "jobs were lost"),
         (SortedMap, "delete", _answer, "read_own_writes", "cancel", "was read as"),
         (Topic, "publish", _answer, "publish", "cancel", "messages were lost"),

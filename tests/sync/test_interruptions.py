@@ -20,7 +20,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.primitives._guarded_grant import Ending
+from folkmoot.core.session.requests import Ending
 from folkmoot.sync import thread
 from folkmoot.sync.generated import Cluster
 
@@ -51,7 +51,7 @@ def started(function: Callable[[], object]) -> Future[object]:
 
 def revoke(grant: folkmoot.sync.Grant) -> None:
     """As the end of its ttl does. In the event loop."""
-    grant._async._holding.revoke(Ending("ttl"))
+    grant._async._claim.revoke(Ending("ttl"))
 
 
 def test_a_call_ends_whose_lock_is_lost_before_its_first_step(

@@ -517,21 +517,6 @@ def test_a_thread_works_on_a_queue_until_the_cluster_is_closed() -> None:
     assert sorted(done) == [0, 1, 2]
 
 
-def test_a_with_is_left_while_another_thread_leaves_its_own(cluster: folkmoot.sync.Cluster) -> None:
-    """Reproduces one that passed over its own grant, as the list moved up under it."""
-    shared = cluster.semaphore("shared with", permits=3)
-    held: list[Any] = shared._held
-
-    class LeavesWhenLookedAt:
-        def __getitem__(self, index: int) -> None:
-            held.remove(self)
-
-    held.append(LeavesWhenLookedAt())
-    with shared:
-        held.append((None, None))
-    assert shared.describe().held == 0
-
-
 def test_a_timeout_of_zero_gets_what_has_to_be_fetched(cluster: folkmoot.sync.Cluster) -> None:
     topic, values = cluster.topic("polled"), cluster.map("polled map")
     with topic.cursor("c") as cursor, values.watch(buffer=1) as watch:

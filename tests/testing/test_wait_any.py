@@ -13,7 +13,6 @@ import pytest
 
 import folkmoot
 from folkmoot.core.choice import CHOICES_MAX
-from folkmoot.core.client.resource import Insistent
 from folkmoot.core.client_frames import commands_header
 from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.core.session.traffic import PAUSE_S
@@ -169,8 +168,8 @@ def test_a_lock_that_came_while_the_task_held_it_is_the_tasks_own() -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(give_back)
             assert (await cluster.wait_any(lock, latch))[0] == 0
-        with pytest.raises(folkmoot.UsageError, match="wait for itself"):
-            await lock.acquire()
+        with pytest.raises(folkmoot.LockTimeout):
+            await lock.acquire(timeout=1)
         await lock.release()
         assert (await lock.describe()).holder is None
 
@@ -255,24 +254,4 @@ def test_a_choice_is_not_over_before_a_refused_withdrawal(
             assert (len(refused), taken) == (refusals, [b"withdraw", b"choice_over"])
 
     monkeypatch.setattr(CommandGate, "take", overloaded)
-    run(program)
-
-
-def test_a_choice_is_not_over_before_a_withdrawal_that_is_issued_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    finished, answered = Insistent.finished, list[str]()
-
-    def miss_once(call: Insistent) -> None:
-        answered.append(call._again[0].__name__)
-        if answered == ["withdraw"]:  # as if the latch had been deleted and made anew
-            call.error, call._resource_id = folkmoot.ResourceDeleted("gone"), -1
-        finished(call)
-
-    async def program(cluster: folkmoot.Cluster) -> None:
-        _, _kept = await cluster.wait_any(cluster.latch("shut", count=1), cluster.lock("free"))
-        await anyio.sleep(1)
-        assert answered == ["withdraw", "withdraw", "choice_over"]
-
-    monkeypatch.setattr(Insistent, "finished", miss_once)
     run(program)

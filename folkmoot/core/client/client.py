@@ -28,7 +28,8 @@ import anyio
 from anyio.abc import TaskGroup
 
 from folkmoot.core import loggers
-from folkmoot.core.choice import NUMBER_BITS, numbers
+from folkmoot.core.choice import numbers
+from folkmoot.core.client.blocks import MultiMap, TaskBlocks
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
 from folkmoot.core.client.process_check import LoopOwner, default_name
@@ -36,6 +37,7 @@ from folkmoot.core.client.resource import (
     AdminCall,
     Call,
     Guard,
+    GuardRequest,
     ReadCall,
     ResourceHandle,
     ResourceListener,
@@ -50,15 +52,15 @@ from folkmoot.core.errors import (
 from folkmoot.core.loop_clock import loop_clock
 from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
-from folkmoot.core.session.events import Event
-from folkmoot.core.session.pipeline import SentOperation
+from folkmoot.core.session.events import LAST_EVENTS, Event
+from folkmoot.core.session.pipeline import Command, SentOperation
+from folkmoot.core.session.requests import Ending, Request, RequestTable
 from folkmoot.core.session.resources import Target, check_name
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.usage_hints import warn
 from folkmoot.core.wakeup import Waiter, Wakeup, soon_caller
-from folkmoot.transport.backend import caller
 from folkmoot.transport.link import Transport
 
 __all__ = [
@@ -119,12 +121,17 @@ class Client:
         )
         self.numbers = numbers()
         """Names for what proxies ask of machines."""
-        self.open_choices: dict[int, list[Call[Any]]] = {}
-        """The calls of `wait_any` that are under way, by choice: the withdrawals of each so far."""
+        self.open_choices: set[int] = set()
+        """The choices of the `wait_any` calls in progress."""
         self._dropped: deque[Target] = deque()
-        self._guards: dict[Guard, None] = {}
-        self.guarding: dict[object, list[Guard]] = {}
-        """By task, or thread: what it holds around the code that it runs now."""
+        self.requests = RequestTable(self.core.pipeline)
+        self.requested = MultiMap[Request]()
+        """Open claims, by resource and a weak reference to the task or thread that made them."""
+        self.guarding = TaskBlocks()
+        self.stopped_blocks: set[Request] = set()
+        """Lost grants whose blocks are still running."""
+        self.default_timeout_s = self.config.operation_timeout_s or None
+        self._issued_at_turn = 0
         self._observers: dict[StateChanges, None] = {}
         self._ready: dict[ConnectionReady, None] = {}
         self._timeouts = Timeouts()
@@ -209,8 +216,8 @@ class Client:
         `hurried`: do not connect again for it.
         """
         if self._running and not self._home.is_fork:
+            self.requests.closing()
             self._running = False
-            self._tell_guards(ConnectionState.CLOSED, 0)
             self.core.close(self._now(), hurried=hurried)
             self._wakeup.set()
             with anyio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
@@ -338,7 +345,7 @@ class Client:
         Raises OperationTimeout (was not asked) or OutcomeUnknown (no answer came).
         """
         self._check()
-        timeout_s = None if timeout is None else seconds(timeout)
+        timeout_s = self.default_timeout_s if timeout is None else seconds(timeout)
         call = AdminCall(self, operation, args)
         self.core.ask(call)
         self._wakeup.set()
@@ -362,14 +369,19 @@ class Client:
             guard.on_lost("closed", 0)
         elif session_id not in (0, self.session_id):
             guard.on_lost("expired", 0)
-        else:
-            self._guards[guard] = None
+        elif self.requests.find(self._directory, guard) is None:
+            self.requests.add(GuardRequest(self._directory, guard))
+
+    def enclosing_grants(self) -> list[Request]:
+        """Return the grants of this client whose blocks enclose the caller."""
+        found = [one for one in self.guarding.enclosing() if isinstance(one, Request)]
+        return [one for one in found if self.requests.find(one.resource, one.key) is one]
 
     async def decided(self) -> None:
         """Wait until it is decided whether it hands over what it holds. Not under a grant: the
         decision waits for that code.
         """
-        if self.leaving is not None and not self.guarding.get(caller()):
+        if self.leaving is not None and not self.enclosing_grants():
             await self.leaving.wait()
 
     async def stay(self) -> None:
@@ -383,6 +395,7 @@ class Client:
         self.core.targets.leave_all_but(resource_ids)
         for resource in list(self._resources.values()):
             if resource.resource_id not in resource_ids:
+                self.requests.publish(resource, 0, "resync", None)
                 for listener in tuple(resource.listeners):
                     listener.on_event(0, "resync", None)
 
@@ -392,14 +405,14 @@ class Client:
         return [one for resource in self._resources.values() for one in resource.listeners]
 
     @property
-    def guards(self) -> tuple[Guard, ...]:
-        """All that hear of the session's end."""
-        return tuple(self._guards)
+    def guards(self) -> tuple[Request, ...]:
+        """All grants that have not ended."""
+        return tuple(one for one in self.requests.all() if one.is_granted)
 
     @property
     def guard_count(self) -> int:
         """How many locks and leaderships are held."""
-        return len(self._guards)
+        return len(self.guards)
 
     @property
     def resource_count(self) -> int:
@@ -408,7 +421,9 @@ class Client:
 
     def remove_guard(self, guard: Guard) -> None:
         """Do not tell `guard` any more; nothing happens where it was told already."""
-        self._guards.pop(guard, None)
+        request = self.requests.find(self._directory, guard)
+        if request is not None:
+            self.requests.remove(request)
 
     def describe_connection(self) -> str:
         """Where the client is connected, or has tried to, and what went wrong there."""
@@ -442,6 +457,8 @@ class Client:
         """Hand over what is issued, rather than send it; until it is called with None."""
         assert collector is None or self.collector is None, "commands are collected already"
         self.collector, self.waiter_type = collector, waiter_type
+        # Collected commands share the timeout of their transaction.
+        self.default_timeout_s = None if collector else self.config.operation_timeout_s or None
 
     def warn(self, text: str) -> None:
         """Log what goes wrong where no caller could be told."""
@@ -481,12 +498,6 @@ class Client:
         if not self._is_turn_asked:
             self._is_turn_asked = True
             self._call_soon(self._take_turn)
-
-    def note_withdrawal(self, request: int, call: Call[Any]) -> None:
-        """Keep the request's choice, if it has one, from being over before `call` is done."""
-        withdrawals = self.open_choices.get(request >> NUMBER_BITS)
-        if withdrawals is not None:
-            withdrawals.append(call)
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
         """Call `pending.run_out()` after so long, unless it is done by then."""
@@ -564,6 +575,19 @@ class Client:
                 extra={"folkmoot_event": "standstill", "folkmoot_seconds": stood_s},
             )
 
+    def _take_for_next_session(self, now: float) -> Sequence[Command]:
+        """Set aside the commands issued since the last turn, if a pause has cost the session.
+
+        Not if anything was held: the code that issued them may have relied on it.
+        """
+        core = self.core
+        if now < core.local_deadline or self._overdue is core.session or not self._running:
+            return ()
+        if self.stopped_blocks or any(one.is_relied_on for one in self.requests.all()):
+            return ()
+        self._overdue = core.session
+        return core.pipeline.take_issued_after(self._issued_at_turn)
+
     def _take_turn(self) -> None:
         """Take a turn now, as a link has brought something, or tasks have issued something: one
         task switch less than by waking the loop.
@@ -585,8 +609,10 @@ class Client:
         core, self._is_turn_asked = self.core, False
         now = self._now()
         stood_s, self._turned_at = now - self._turned_at, now
+        carried: Sequence[Command] = ()
         if stood_s > 2 * self._look_s:
             self._notice_standstill(stood_s)
+            carried = self._take_for_next_session(now)
         while self._dropped:
             core.traffic.release(self._dropped.popleft())
         attachments = self._attachments
@@ -596,6 +622,9 @@ class Client:
             core.deadline_passed(now)
         if now >= core.due_at:
             core.tick(now)
+        if carried:
+            core.issue_carried(carried)
+        self._issued_at_turn = core.pipeline.issued
         if now >= self._timeouts.due:
             self._timeouts.run(now)
         self._perform(core.effects(now))
@@ -624,6 +653,12 @@ class Client:
         owner = event.target.owner
         resource: ResourceHandle | None = owner() if owner is not None else None
         if resource is not None:
+            if event.kind in LAST_EVENTS:
+                self.requests.resource_ended(
+                    resource, Ending(event.kind, event.index, event.payload)
+                )
+            else:
+                self.requests.publish(resource, event.index, event.kind, event.payload)
             for listener in tuple(resource.listeners):
                 listener.on_event(event.index, event.kind, event.payload)
 
@@ -641,8 +676,7 @@ class Client:
         self.sessions_lost += state is ConnectionState.EXPIRED
         if state is ConnectionState.CLOSED:
             self._why_closed = cause
-        if state in (ConnectionState.EXPIRED, ConnectionState.CLOSED):
-            self._tell_guards(state, change.index)
+        self.requests.state_changed(change)
         for resource in list(self._resources.values()):
             for listener in tuple(resource.listeners):
                 listener.on_state(state, cause)
@@ -650,11 +684,6 @@ class Client:
             observer.add(change)
         for ready in tuple(self._ready):
             ready.announce(state, self.core.closed)
-
-    def _tell_guards(self, state: ConnectionState, index: int) -> None:
-        guards, self._guards = self._guards, {}
-        for guard in guards:
-            guard.on_lost(state.value, index)
 
 
 def _several(what: str) -> UsageError:

@@ -9,6 +9,7 @@ timeout scope (performance: what decides).
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import (
     TYPE_CHECKING,
@@ -22,6 +23,8 @@ from typing import (
     overload,
 )
 
+import anyio
+
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -34,6 +37,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
+from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import ConnectionState, Consistency, Duration, integer, level, seconds
 from folkmoot.core.usage_hints import warn
@@ -46,6 +50,8 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 Args = TypeVarTuple("Args")
 
+NO_TIMEOUT = float("inf")
+"""For `Call.wait`: no limit, even if the client has a default timeout."""
 OVERLOAD_SHARE = 0.25
 """Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
 each would be sent too late for its answer, and the queue would outlast the overload by far."""
@@ -103,6 +109,29 @@ class Guard(Protocol):
         `index` is the log index at which the cluster ended the session; 0 where the local deadline
         did it.
         """
+
+
+class GuardRequest(Request):
+    """Adapts a `Guard` to the request table."""
+
+    def __init__(self, resource: ResourceHandle, guard: Guard) -> None:
+        self.resource, self.key = resource, guard
+        self._guard = guard
+        self._requests = resource.client.requests
+
+    @property
+    def is_granted(self) -> bool:
+        """Always true."""
+        return True
+
+    def on_end(self, ending: Ending) -> None:
+        """Notify the guard."""
+        self._guard.on_lost(ending.cause, ending.index)
+
+    def on_closing(self) -> None:
+        """Notify the guard before the session closes."""
+        self._requests.remove(self)
+        self.on_end(Ending(CLOSED))
 
 
 class Fence(Protocol):
@@ -163,9 +192,14 @@ class Call(Awaited, Command, Generic[R]):
         OutcomeUnknown when the session ended first. Under lasting overload one with a timeout may
         end early, with Overloaded: not applied.
         """
-        waiter = self.waiter
-        if timeout is not None and not waiter.done:
-            client, timeout_s = self.resource.client, seconds(timeout)
+        waiter, client = self.waiter, self.resource.client
+        if client.stopped_blocks and anyio.current_effective_deadline() == -math.inf:
+            # Code that was cancelled for a lost grant must not write in the next session.
+            client.core.pipeline.withdraw(self)
+        if timeout is None:
+            timeout = client.default_timeout_s
+        if timeout is not None and timeout is not NO_TIMEOUT and not waiter.done:
+            timeout_s = seconds(timeout)
             client.expire_after(self, timeout_s)
             if client.core.pipeline.is_overloaded:
                 client.expire_after(_Shedding(self), OVERLOAD_SHARE * timeout_s)
@@ -178,13 +212,6 @@ class Call(Awaited, Command, Generic[R]):
         if self.note is not None:
             self._warn()
         return value
-
-    def outlives(self, deleted_at: int) -> bool:
-        """Whether it may act on another resource than the one that was deleted at this index: what
-        goes by name, and comes later in the log, makes a new one.
-        """
-        is_over = self.error is not None or 0 < self.index <= deleted_at
-        return not is_over and (self.by_name or not self.sequence)
 
     def abandon(self) -> None:
         """The answer is not wanted. The command goes on all the same, in its place."""
@@ -290,59 +317,37 @@ class AdminCall(Awaited, AdminRequest):
         self.waiter.set_exception(error)
 
 
-class Insistent(Call[Any]):
-    """A command that gives something back: sent again where the cluster would not take it.
+class Undo(Call[Any]):
+    """A command that releases or withdraws something that the session owns.
 
-    It ends when it is applied, or with the session, and either way the thing is given back. So
-    its answer need not be awaited, and it cannot be withdrawn.
+    It keeps its place in session order even under overload, and reaches the resource that earlier
+    requests reached (see `Pipeline._may_be_recreated`). It ends when it is applied or the session
+    ends, which has the same effect. So its answer need not be awaited, and it cannot be withdrawn.
     """
 
-    __slots__ = ("_again", "_is_needed", "_resource_id")
+    __slots__ = ()
     keeps_place = True
     is_plain = False
 
-    def __init__(
-        self,
-        resource: ResourceHandle,
-        operation: Callable[..., object],
-        *args: object,
-        is_needed: Callable[[], bool] = lambda: True,
-    ) -> None:
-        super().__init__(resource, operation.__name__, args, None)
-        self._is_needed = is_needed
-        self._again = (operation, args)
-        self._resource_id = resource.target.id
-
     def issue(self) -> Self:
-        """Issue it behind everything issued so far."""
+        """Queue it after everything issued so far."""
         client = self.resource.client
         try:
             client.issue(self)
         except Overloaded:
-            client.core.issue(self)  # it leaves with those that wait to be sent
+            client.core.issue(self)  # it leaves with the commands that fill the outbox
         except ClosedError as error:
             self.waiter.set_exception(SessionClosed(str(error)))
         return self
 
-    def finished(self) -> None:
-        """Wake the task that waits, unless it has missed its resource: then try again."""
-        if isinstance(self.error, ResourceDeleted) and self.target.id != self._resource_id:
-            self.run_out()  # a command before it went by name, and has made the resource anew
-        else:
-            super().finished()
-
-    def run_out(self) -> None:
-        """Try again, if that is still the session that it is about."""
-        if self.resource.client.session_id != self.session_id or not self._is_needed():
-            super().finished()
-            return
-        operation, args = self._again
-        again = Insistent(self.resource, operation, *args, is_needed=self._is_needed)
-        again.waiter = self.waiter
-        again.issue()
+    async def wait(self, timeout: Duration | None = None) -> Any:
+        """Return the answer. After a timeout (OutcomeUnknown), it is still delivered."""
+        with anyio.move_on_after(None if timeout is None else seconds(timeout)):
+            return await self.waiter.wait()
+        raise OutcomeUnknown(f"{self.describe()}: no answer within timeout={timeout!r}")
 
     def withdraw(self) -> bool:
-        """Do nothing: it has to arrive."""
+        """Do nothing: it must arrive."""
         return False
 
 
@@ -480,7 +485,7 @@ class ResourceHandle:
         if self.target.deleted:
             raise self._deleted()
         integer(at_least, "at_least", 0)
-        timeout_s = None if timeout is None else seconds(timeout)
+        timeout_s = self.client.default_timeout_s if timeout is None else seconds(timeout)
         name = name_of(operation, "query", self.machine)
         if type(consistency) is not Consistency:
             consistency = level(consistency)
@@ -497,19 +502,35 @@ class ResourceHandle:
             raise
         return call.value, call.index
 
+    def undo(self, operation: Callable[..., object], *args: object) -> Call[Any]:
+        """Send a command that releases or withdraws something that this session owns.
+
+        It is delivered in session order, even under overload, unless the session ends first.
+
+        Args:
+            operation: A command method of the state machine.
+            *args: Its arguments. Include a request number or token, so that the command is
+                harmless if the resource was deleted and created again.
+
+        Returns:
+            The call, which need not be awaited.
+        """
+        return Undo(self, operation.__name__, args, None).issue()
+
     def insist(
         self,
         operation: Callable[..., object],
         *args: object,
         is_needed: Callable[[], bool] = lambda: True,
     ) -> Call[Any]:
-        """Issue a command that gives something back, and again until it is applied or the session
-        ends: also under overload. Its answer need not be awaited.
+        """An alias of `undo()`.
 
-        It keeps its place among the commands, unless the resource was deleted and made anew
-        meanwhile. Then it is issued again, if `is_needed` says so.
+        Args:
+            operation: A command method of the state machine.
+            *args: Its arguments.
+            is_needed: Ignored, because the command is never repeated out of order.
         """
-        return Insistent(self, operation, *args, is_needed=is_needed).issue()
+        return self.undo(operation, *args)
 
     def listen(self, listener: ResourceListener) -> None:
         """Call `listener` from now on. The client holds neither it nor this resource: the caller

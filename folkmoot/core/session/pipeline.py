@@ -62,6 +62,7 @@ class SentOperation:
         "index",
         "note",
         "parts",
+        "resource_id",
         "surplus",
         "target",
         "value",
@@ -80,6 +81,8 @@ class SentOperation:
         """Bytes that it counts for in a frame beside its own, as it consists of many parts."""
         self.fenced = fence is not None
         self.by_name = False
+        self.resource_id = 0
+        """The id that its target had when it was sent."""
         self.answered = False
         self.value: Any = None
         self.error: FolkmootError | None = None
@@ -111,8 +114,7 @@ class SentOperation:
         if self.by_name:
             self.target.is_refused = not self.target.known
         elif type(error) is ResourceDeleted and self.target.id != DIRECTORY:
-            # Where it was made anew this may be about the one before: then the event decides.
-            self.target.deleted = self.target.deleted or not self.target.is_made_anew
+            self.target.deleted |= self.resource_id == self.target.id
         reword(error, self.target.type_name, self.target.name)
         self.error = error
         self.index = index
@@ -285,14 +287,19 @@ class Pipeline:
         most = max(min(room, self.frame_operations), 0)
         for command in islice(self.outbox.values(), most):
             target = command.target
-            head = target.head(fenced=command.fenced)
+            head, by_name = target.head(fenced=command.fenced), not target.known
+            if command.keeps_place:
+                if self._may_be_recreated(target):
+                    head, by_name = target.head_by_name(), True
+            elif by_name:
+                target.named_by = command.number
             size_bytes += len(command.body) + len(head) + command.surplus
             if size_bytes > self.frame_bytes and taken:
                 break
             pace_left -= COMMAND_BYTES
             if (size_bytes > bytes_left or size_bytes > pace_left) and (taken or self.in_flight):
                 break
-            command.by_name, command.head_bytes = not target.known, len(head)
+            command.by_name, command.head_bytes, command.resource_id = by_name, len(head), target.id
             command.body = head + command.body
             taken.append(command)
         if self._any_together:
@@ -303,6 +310,24 @@ class Pipeline:
             for command in taken:
                 del self.outbox[command.number]
         return taken
+
+    def _may_be_recreated(self, target: Target) -> bool:
+        """Whether a request by name is unanswered. An undo must then follow it by name:
+
+        1. requests A and B are sent by name; the answer to A reports id 5
+        2. the resource is deleted before B, which creates it again with id 9
+        3. B is cancelled: an undo sent to id 5 would leave it behind
+
+        Otherwise the id is that of the latest resource that any request reached.
+        """
+        return bool(self.in_flight) and self.in_flight[0].number <= target.named_by
+
+    def take_issued_after(self, number: int) -> list[Command]:
+        """Take the newer commands out of the outbox, except undos. `take_back` restores them."""
+        found = [one for one in self.outbox.values() if one.number > number and not one.keeps_place]
+        for command in found:
+            del self.outbox[command.number]
+        return found
 
     def _keep_together(self, taken: list[Command], most: int, bytes_left: float) -> None:
         """Leave out the last commands where others have to be with them; or take those along, if
@@ -317,6 +342,9 @@ class Pipeline:
             for command in behind[len(taken) :]:
                 head = command.target.head(fenced=command.fenced)
                 command.by_name, command.head_bytes = not command.target.known, len(head)
+                command.resource_id = command.target.id
+                if command.by_name:
+                    command.target.named_by = command.number
                 command.body = head + command.body
                 taken.append(command)
             return

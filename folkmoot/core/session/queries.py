@@ -51,6 +51,7 @@ class Query(SentOperation):
 
     def head(self) -> bytes:
         """What goes before `body`. By name or not, the answer to a read is the bare value."""
+        self.resource_id = self.target.id
         return self.target.head(fenced=False)
 
 

@@ -43,10 +43,10 @@ class Target:
         "head_bytes_max",
         "id",
         "is_left",
-        "is_made_anew",
         "is_refused",
         "known",
         "name",
+        "named_by",
         "note",
         "owner",
         "type_name",
@@ -61,8 +61,8 @@ class Target:
         self.deleted = False
         self.is_left = False
         """The session may have left the resource, so the id is not relied on any more."""
-        self.is_made_anew = False
-        """A command by name has reached another resource than an earlier one of this session."""
+        self.named_by = 0
+        """The number of the latest request that was sent by name, and so may create it."""
         self.is_refused = False
         """Its last operation by name was refused: nothing was made with this configuration."""
         self.note = ""
@@ -86,7 +86,7 @@ class Target:
 
     def learn(self, resource_id: int) -> None:
         """From now on operations name the id."""
-        self.id, self.is_made_anew = resource_id, self.known
+        self.id = resource_id
         self.known, self.is_refused = not self.is_left, False
         self._heads = None
 
@@ -108,6 +108,10 @@ class Target:
         if self._heads is None:
             self._heads = self._make_heads(self.id if self.known else self.by_name)
         return self._heads[fenced]
+
+    def head_by_name(self) -> bytes:
+        """The head of an unfenced operation that must not rely on the id."""
+        return pack_resource(self.by_name)
 
     @staticmethod
     def _make_heads(named: object) -> tuple[bytes, bytes]:

@@ -146,6 +146,14 @@ class SessionClient:
         self.pipeline.issue_together(commands)
         self.traffic.refuse_too_many([commands], self._effects)
 
+    def issue_carried(self, commands: Sequence[Command]) -> None:
+        """Queue unsent commands that were taken out of the session that has just ended."""
+        if self._running:
+            self.pipeline.take_back(list(commands))
+        else:
+            for command in commands:
+                finish(command, self.closed("was closed before this was sent"), self._effects)
+
     def read(self, query: Query) -> None:
         """Ask a query as soon as there is a session."""
         self.reads.issue(query, self.pipeline.issued)
@@ -513,6 +521,7 @@ class SessionClient:
             return  # of a session that is over
         gone = self.traffic.results(fields, self._effects)
         self._refusals = 0
+        self.session.announced = True  # an answer may be a grant, even while SUSPENDED
         sent_at = self.pipeline.answered(now)
         if sent_at is not None:
             self.signs.acknowledged(sent_at)

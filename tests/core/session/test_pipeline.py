@@ -364,5 +364,7 @@ def test_a_refusal_ends_no_target_that_has_made_its_resource_anew(
     target = unopened()
     for resource_id in ids:
         target.learn(resource_id)
-    commands("a", target)[0].fail(ResourceDeleted("gone"))
+    (command,) = commands("a", target)
+    command.resource_id = ids[0]
+    command.fail(ResourceDeleted("gone"))
     assert target.deleted is is_deleted

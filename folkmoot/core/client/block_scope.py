@@ -1,0 +1,69 @@
+"""The cancel scope around a block that a grant protects."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from types import TracebackType
+
+import anyio
+
+from folkmoot.transport.backend import is_stray_cancellation, running_task
+
+_REASON = "a folkmoot grant was lost"
+
+
+class BlockScope:
+    """A cancel scope that recognizes its own cancellation.
+
+    Before Python 3.13, a failed `asyncio.TaskGroup` leaves `Task.cancelling()` raised for good.
+    anyio takes that for a cancellation from outside, and would let the scope's own one escape.
+    """
+
+    __slots__ = ("_cancelling", "_scope", "task")
+
+    def __init__(self) -> None:
+        self.task = running_task()
+        self._scope = anyio.CancelScope()
+        self._cancelling = 0
+        """`Task.cancelling()` just before this scope was cancelled."""
+
+    def enter(self) -> None:
+        """Enter the scope."""
+        self._scope.__enter__()
+
+    def cancel(self) -> None:
+        """Cancel the block."""
+        if not self._scope.cancel_called:
+            if isinstance(self.task, asyncio.Task):
+                self._cancelling = self.task.cancelling()
+            self._scope.cancel(_REASON)
+
+    def leave(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> BaseException | None:
+        """Leave the scope, and return the block's error without the scope's own cancellation."""
+        try:
+            is_absorbed = self._scope.__exit__(kind, error, trace)
+        except BaseException as rest:  # noqa: BLE001 - the rest of an exception group
+            return rest
+        if is_absorbed or error is None:
+            return None
+        if self._scope.cancel_called and (is_stray_cancellation(error) or self._is_own(error)):
+            return None
+        return error
+
+    def _is_own(self, error: BaseException | None) -> bool:
+        if not isinstance(error, asyncio.CancelledError) or not isinstance(self.task, asyncio.Task):
+            return False
+        if self.task.cancelling() > self._cancelling:
+            return False
+        # An earlier cancellation from outside shows as the context, if this one hit its cleanup.
+        while error is not None:
+            if isinstance(error, asyncio.CancelledError) and _REASON not in str(error):
+                return False
+            error = error.__context__
+        return anyio.current_effective_deadline() != -math.inf

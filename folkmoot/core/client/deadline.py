@@ -1,0 +1,101 @@
+"""The deadline of a public call, and retries within it (policy: `core/session/retry.py`)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, TypeVar
+
+import anyio
+from anyio.lowlevel import checkpoint
+
+from folkmoot.core.errors import FolkmootError, OperationTimeout
+from folkmoot.core.session.retry import is_retried, retry_delay
+from folkmoot.core.types import Duration, seconds
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import Client
+
+R = TypeVar("R")
+
+GRACE_S = 0.25
+"""How long after a claim's timeout the client waits for the log to decide it."""
+LAST_ANSWER_S = 1.0
+"""How long a call may exceed its timeout to learn its outcome, or to load a large value."""
+LEAVE_S = 2.0
+"""How long the end of a block waits for the cluster to confirm that a member has left."""
+
+
+class Deadline:
+    """A caller's `timeout`, shared by all steps of the call."""
+
+    __slots__ = ("_at",)
+
+    def __init__(self, timeout: Duration | None) -> None:
+        self._at = None if timeout is None else anyio.current_time() + seconds(timeout)
+
+    def seconds(self, at_least: float = 0.0) -> float | None:
+        """Return the remaining time, or None if there is no timeout."""
+        return None if self._at is None else max(at_least, self._at - anyio.current_time())
+
+    @contextmanager
+    def limit(self, message: str, client: Client) -> Iterator[None]:
+        """Cancel the block at the deadline and raise OperationTimeout."""
+        with anyio.move_on_after(self.seconds()) as scope:
+            yield
+        if scope.cancelled_caught:
+            raise OperationTimeout(f"{message}; {client.describe_connection()}")
+
+
+NO_DEADLINE = Deadline(None)
+
+
+class Retry:
+    """The state of one retry loop: `except FolkmootError as error: await retry.after(error)`.
+
+    `is_established` is false for a first registration. `also` adds errors of the primitive itself.
+    """
+
+    __slots__ = ("_also", "_attempt", "_client", "_deadline", "_is_established")
+
+    def __init__(
+        self,
+        client: Client,
+        deadline: Deadline,
+        *,
+        is_established: bool = True,
+        also: tuple[type[Exception], ...] = (),
+    ) -> None:
+        self._client = client
+        self._deadline = deadline
+        self._is_established = is_established
+        self._also = also
+        self._attempt = 0
+
+    def covers(self, error: BaseException) -> bool:
+        """Whether this kind of error is retried."""
+        is_established = self._is_established or self._attempt > 0
+        return isinstance(error, self._also) or is_retried(error, is_established=is_established)
+
+    async def after(self, error: BaseException) -> None:
+        """Wait until the next attempt is due. Raises `error` if there is none."""
+        if not self.covers(error):
+            raise error
+        jitter = self._client.random.random()
+        delay_s = retry_delay(error, self._attempt, self._deadline.seconds(), jitter)
+        if delay_s is None:
+            raise error
+        self._attempt += 1
+        await (self._client.sleep(delay_s) if delay_s else checkpoint())
+
+    async def run(self, attempt: Callable[[], Awaitable[R]]) -> R:
+        """Await `attempt()` until it succeeds or the policy gives up."""
+        while True:
+            try:
+                return await attempt()
+            except FolkmootError as error:
+                await self.after(error)
+
+    def succeeded(self) -> None:
+        """Reset the backoff."""
+        self._attempt, self._is_established = 0, True

@@ -1,0 +1,122 @@
+"""The state table of a claim: a request for a lock, permits, a leadership, a job or a cursor.
+
+Pure: no I/O, no clock, no randomness. `primitives/_claim.py` applies it. Each pair of state and
+input is either in `TRANSITIONS` or in `IGNORED`.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+
+
+class State(StrEnum):
+    """The state of a claim. `check()` passes only in HELD."""
+
+    WAITING = auto()
+    HELD = auto()
+    REVOKED = auto()
+    """Its block was told to stop. The cluster still counts it as held."""
+    KEPT = auto()
+    """Like REVOKED, but reserved for a hand-over, so the end of its block does not release it."""
+    RETURNING = auto()
+    """A transaction that releases it is in flight."""
+    RELEASING = auto()
+    RELEASED = auto()
+    LOST = auto()
+
+
+class Input(StrEnum):
+    """Something that happens to a claim."""
+
+    GRANT = auto()
+    GIVE_UP = auto()
+    """The caller stopped acquiring, or the grant is withdrawn unused."""
+    RELEASE = auto()
+    LEAVE = auto()
+    """Its block ended."""
+    SETTLE = auto()
+    """The release was answered, or its answer is no longer awaited."""
+    REVOKE = auto()
+    END = auto()
+    """The cluster ended it: timeout, eviction or deletion."""
+    END_SESSION = auto()
+    KEEP = auto()
+    KEEP_FAILED = auto()
+    RETURN = auto()
+    RETURN_APPLIED = auto()
+    RETURN_REFUSED = auto()
+    RETURN_UNKNOWN = auto()
+    """The caller stopped waiting for the transaction, and may assume that it still holds."""
+
+
+class Effect(StrEnum):
+    """What a transition does."""
+
+    STOP = auto()
+    """Record the cause, unless there is one, and tell the block to stop."""
+    CORRECT = auto()
+    """Replace the recorded cause."""
+    RELEASE = auto()
+    WITHDRAW = auto()
+
+
+GRANTED = frozenset({State.HELD, State.REVOKED, State.KEPT, State.RETURNING})
+"""The cluster counts the claim as held, as far as the client knows."""
+FINAL = frozenset({State.RELEASED, State.LOST})
+
+Transition = tuple[State, tuple[Effect, ...]]
+
+_UNTIL_RELEASED: dict[Input, Transition] = {
+    Input.GIVE_UP: (State.RELEASED, (Effect.WITHDRAW,)),
+    Input.END: (State.LOST, (Effect.STOP,)),
+    Input.END_SESSION: (State.LOST, (Effect.STOP,)),
+}
+_WHILE_GRANTED: dict[Input, Transition] = {
+    **_UNTIL_RELEASED,
+    Input.RELEASE: (State.RELEASING, (Effect.RELEASE,)),
+    Input.LEAVE: (State.RELEASING, (Effect.RELEASE,)),
+    Input.REVOKE: (State.REVOKED, (Effect.STOP,)),
+    Input.KEEP: (State.KEPT, (Effect.STOP,)),
+    Input.RETURN_APPLIED: (State.RELEASED, ()),
+    Input.RETURN_UNKNOWN: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
+}
+
+TRANSITIONS: dict[State, dict[Input, Transition]] = {
+    State.WAITING: {**_UNTIL_RELEASED, Input.GRANT: (State.HELD, ())},
+    State.HELD: {**_WHILE_GRANTED, Input.RETURN: (State.RETURNING, ())},
+    State.REVOKED: _WHILE_GRANTED,
+    State.KEPT: {
+        **_WHILE_GRANTED,
+        Input.LEAVE: (State.KEPT, ()),
+        Input.REVOKE: (State.KEPT, ()),
+        Input.KEEP_FAILED: (State.REVOKED, (Effect.CORRECT,)),
+    },
+    State.RETURNING: {**_WHILE_GRANTED, Input.RETURN_REFUSED: (State.HELD, ())},
+    State.RELEASING: {
+        Input.SETTLE: (State.RELEASED, ()),
+        Input.GIVE_UP: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
+        Input.END: (State.RELEASED, (Effect.STOP,)),
+        Input.END_SESSION: (State.RELEASED, ()),  # the block was protected to its end
+        Input.RETURN_APPLIED: (State.RELEASED, ()),
+        Input.KEEP_FAILED: (State.RELEASING, (Effect.CORRECT,)),
+    },
+    State.RELEASED: {
+        Input.RETURN_UNKNOWN: (State.RELEASED, (Effect.STOP,)),
+        Input.KEEP_FAILED: (State.RELEASED, (Effect.CORRECT,)),
+    },
+    State.LOST: {Input.KEEP_FAILED: (State.LOST, (Effect.CORRECT,))},
+}
+
+_STALE = frozenset({Input.GRANT, Input.SETTLE})
+IGNORED: dict[State, frozenset[Input]] = {
+    State.WAITING: frozenset(Input) - {Input.GRANT, *_UNTIL_RELEASED},
+    State.HELD: _STALE | {Input.KEEP_FAILED, Input.RETURN_REFUSED},
+    State.REVOKED: _STALE | {Input.KEEP_FAILED, Input.RETURN, Input.RETURN_REFUSED},
+    State.KEPT: _STALE | {Input.RETURN, Input.RETURN_REFUSED},
+    State.RETURNING: _STALE | {Input.KEEP_FAILED, Input.RETURN},
+    State.RELEASING: frozenset({Input.GRANT, Input.RELEASE, Input.LEAVE, Input.REVOKE, Input.KEEP})
+    | {Input.RETURN, Input.RETURN_REFUSED, Input.RETURN_UNKNOWN},
+    State.RELEASED: frozenset(Input) - {Input.RETURN_UNKNOWN, Input.KEEP_FAILED},
+    State.LOST: frozenset(Input) - {Input.KEEP_FAILED},
+}
+"""Inputs that can arrive late or twice, and change nothing."""

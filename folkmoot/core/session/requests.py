@@ -1,0 +1,227 @@
+"""The table of requests that a session owns on the servers: claims, waits, subscriptions, members.
+
+Pure: no I/O, no clock, no randomness. Each client has one table, and only the table decides what
+happens to a request when its life is cut short:
+
+    the caller cancels or times out     it is undone, if its command may have been applied
+    its resource is deleted or breaks   it ends, and is undone if its command may apply later
+    the session expires                 it ends, or is interrupted if it `reopens`
+    the client closes                   it ends
+
+A deletion needs the undo because a command that was sent by name may have created the resource
+again. Primitives subclass `Request` to decode events and wake their callers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from typing import Any, ClassVar
+
+import attrs
+
+from folkmoot.core.errors import ClosedError, FolkmootError, SessionExpired
+from folkmoot.core.session.effects import StateChange
+from folkmoot.core.session.events import end_of_resource
+from folkmoot.core.session.pipeline import Command, Pipeline
+from folkmoot.core.types import ConnectionState
+
+EXPIRED = ConnectionState.EXPIRED.value
+CLOSED = ConnectionState.CLOSED.value
+
+
+@attrs.frozen
+class Ending:
+    """Why a request ended."""
+
+    cause: str
+    index: int = 0
+    """The log index that ended it, if known."""
+    detail: object = None
+
+    def error(self, subject: str) -> FolkmootError:
+        """Return the error for a caller that was waiting when the table ended its request."""
+        if self.cause == EXPIRED:
+            return SessionExpired(f"{subject}: the session expired during the wait: {self.detail}")
+        if self.cause == CLOSED:
+            return ClosedError(f"{subject}: the client is closed")
+        return end_of_resource(self.cause, self.detail, self.index, subject)
+
+
+class Request:
+    """A row of the table. The `on_` methods run in the client's loop and must not block or raise.
+
+    A row with an integer key receives the events whose payload starts with that number. Rows with
+    equal keys share one registration on the servers, which the last of them undoes.
+    """
+
+    reopens: ClassVar[bool] = False
+    """Whether it survives the loss of the session, to be registered again in the next one."""
+    receives_all_events: ClassVar[bool] = False
+
+    resource: object
+    key: object
+    call: Command | None = None
+    """The latest command that registers it in the current session."""
+    needs_undo = False
+    """Whether an earlier command may have registered it, whatever becomes of `call`."""
+    is_open = False
+    """Whether it is in the table."""
+
+    @property
+    def is_granted(self) -> bool:
+        """Whether it is a grant that has not ended."""
+        return False
+
+    @property
+    def is_relied_on(self) -> bool:
+        """Whether application code may be acting on the assumption that it exists."""
+        return self.is_granted
+
+    def undo(self) -> object:
+        """Send the command that removes it from the servers."""
+        raise NotImplementedError
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Handle an event of its resource."""
+
+    def on_end(self, ending: Ending) -> None:
+        """Handle its removal by the table."""
+
+    def on_interrupted(self) -> None:
+        """Handle the loss of its session, if it `reopens`."""
+
+    def on_new_session(self) -> None:
+        """Handle the start of the session that follows an interruption."""
+
+    def on_closing(self) -> None:
+        """Handle the start of an orderly close. Commands can still be sent."""
+
+
+class RequestTable:
+    """All open requests of one client, by resource and key."""
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
+        self._rows: dict[object, dict[object, dict[Request, None]]] = {}
+        self._receivers: dict[object, dict[Request, None]] = {}
+        self._interrupted: dict[Request, None] = {}
+
+    def all(self) -> list[Request]:
+        """Return all requests. Safe from any thread."""
+        return [one for resource in list(self._rows) for one in self.of(resource)]
+
+    def of(self, resource: object) -> list[Request]:
+        """Return the requests on a resource."""
+        return [one for rows in list(self._rows.get(resource, {}).values()) for one in list(rows)]
+
+    def keys_of(self, resource: object) -> Container[Any]:
+        """Return the keys in use on a resource."""
+        return self._rows.get(resource, ())
+
+    def find(self, resource: object, key: object) -> Request | None:
+        """Return the oldest request with this key."""
+        return next(iter(self._rows.get(resource, {}).get(key, ())), None)
+
+    def add(self, request: Request) -> None:
+        """Add a request, before its command can be answered."""
+        request.is_open = True
+        self._rows.setdefault(request.resource, {}).setdefault(request.key, {})[request] = None
+        if request.receives_all_events:
+            self._receivers.setdefault(request.resource, {})[request] = None
+
+    def resent(self, request: Request, call: Command) -> None:
+        """Record another command that registers a request."""
+        request.needs_undo = self._may_exist(request)
+        request.call = call
+
+    def rekey(self, request: Request, key: object) -> None:
+        """Change the key of a request, once the cluster has assigned its name."""
+        if request.is_open and key != request.key:
+            is_interrupted = request in self._interrupted
+            self.remove(request)
+            request.key = key
+            self.add(request)
+            if is_interrupted:
+                self._interrupted[request] = None
+
+    def remove(self, request: Request) -> None:
+        """Remove a request that has left nothing on the servers. Idempotent."""
+        if not request.is_open:
+            return
+        request.is_open = False
+        resource, key = request.resource, request.key
+        rows = self._rows[resource]
+        del rows[key][request]
+        if not rows[key]:
+            del rows[key]
+            if not rows:
+                del self._rows[resource]
+        if request.receives_all_events:
+            del self._receivers[resource][request]
+            if not self._receivers[resource]:
+                del self._receivers[resource]
+        self._interrupted.pop(request, None)
+
+    def cancel(self, request: Request) -> None:
+        """Remove a request, and undo it unless it is certain to have had no effect. Idempotent."""
+        if not request.is_open:
+            return
+        self.remove(request)
+        if self._may_exist(request):
+            heir = self.find(request.resource, request.key)
+            if heir is None:
+                request.undo()
+            else:
+                heir.needs_undo = True
+
+    def publish(self, resource: object, index: int, kind: str, payload: Any) -> None:
+        """Deliver an event to the requests that it concerns."""
+        if type(payload) is list and payload and type(payload[0]) is int:
+            request = self.find(resource, payload[0])
+            if request is not None:
+                request.on_event(index, kind, payload)
+        for request in tuple(self._receivers.get(resource, ())):
+            request.on_event(index, kind, payload)
+
+    def resource_ended(self, resource: object, ending: Ending) -> None:
+        """End all requests on a resource that was deleted or is broken."""
+        for request in self.of(resource):
+            call = request.call
+            if call is not None and 0 < call.index <= ending.index and not request.needs_undo:
+                self.remove(request)  # its effect ended with the resource
+            self.cancel(request)
+            request.on_end(ending)
+
+    def closing(self) -> None:
+        """Announce that the client is about to close its session."""
+        for request in self.all():
+            request.on_closing()
+
+    def state_changed(self, change: StateChange) -> None:
+        """Apply a change of the session's state."""
+        if change.state is ConnectionState.CONNECTED:
+            interrupted, self._interrupted = self._interrupted, {}
+            for request in interrupted:
+                request.on_new_session()
+        elif change.state in (ConnectionState.EXPIRED, ConnectionState.CLOSED):
+            self._session_ended(Ending(change.state.value, change.index, change.cause))
+
+    def _session_ended(self, ending: Ending) -> None:
+        for request in self.all():
+            if self._is_queued(request.call):
+                continue  # issued after a pause: it belongs to the next session
+            if request.reopens and ending.cause == EXPIRED:
+                request.call, request.needs_undo = None, False
+                self._interrupted[request] = None
+                request.on_interrupted()
+            else:
+                self.remove(request)
+                request.on_end(ending)
+
+    def _may_exist(self, request: Request) -> bool:
+        call = request.call
+        is_sent = call is not None and call.sequence > 0 and call.error is None
+        return request.needs_undo or is_sent or self._is_queued(call)
+
+    def _is_queued(self, call: Command | None) -> bool:
+        return call is not None and call.number in self._pipeline.outbox

@@ -1,0 +1,41 @@
+"""The retry policy for requests that the library repeats on its own.
+
+Pure: no I/O, no clock, no randomness. It covers re-registrations after a lost session and the
+`run` loops. Ordinary reads and writes report their errors to the caller.
+
+    SessionExpired                              retry in the next session
+    OutcomeUnknown                              retry
+    Unavailable, StorageFull, OperationTimeout  back off, but report on a first registration
+    any other error, or the deadline passed     raise
+
+Only requests that are safe to repeat may use it, because it retries an unknown outcome.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.errors import PASSING, OperationTimeout, OutcomeUnknown, SessionExpired
+
+FIRST_DELAY_S = 0.125
+DELAY_MAX_S = 1.0
+SESSION_ERRORS = (SessionExpired, OutcomeUnknown)
+TRANSIENT_ERRORS = (*PASSING, OperationTimeout)
+
+
+def is_retried(error: BaseException, *, is_established: bool) -> bool:
+    """Whether to retry. A request that is not established yet reports refusals to its caller."""
+    return isinstance(error, TRANSIENT_ERRORS if is_established else SESSION_ERRORS)
+
+
+def retry_delay(
+    error: BaseException, attempt: int, remaining_s: float | None, jitter: float
+) -> float | None:
+    """Return the seconds to wait before the next attempt, or None if the deadline has passed.
+
+    `attempt` counts earlier failures in a row. `jitter` is a random number from 0 to 1.
+    """
+    if remaining_s == 0:
+        return None
+    if isinstance(error, SESSION_ERRORS):
+        return 0.0  # the next attempt waits for the new connection or session anyway
+    delay_s = min(FIRST_DELAY_S * 2.0 ** min(attempt, 16), DELAY_MAX_S) * (1 + jitter) / 2
+    return delay_s if remaining_s is None else min(delay_s, remaining_s)

@@ -1,0 +1,138 @@
+"""Decides which `with` blocks enclose the code that a thread is running.
+
+A pool thread serves many requests, and may enter a block for one of them and return to its pool.
+So the thread alone does not identify the code inside a block. Code is inside if
+
+1. it runs on the thread that entered the block, in the same `contextvars` context (or a copy of
+   it) and in the same `concurrent.futures` job; or
+2. the block is in a generator, and that generator is running on the current thread.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextvars import ContextVar
+from inspect import CO_GENERATOR
+from types import FrameType
+from weakref import ref
+
+from folkmoot.core.errors import FolkmootError
+
+_ENTERED: ContextVar[tuple[ref[Block], ...]] = ContextVar("folkmoot_blocks", default=())
+_PLUMBING = ("folkmoot.sync.", "contextlib")
+
+
+class Block:
+    """An open `with` block. Only the entered object keeps it alive."""
+
+    __slots__ = (
+        "__weakref__",
+        "calls",
+        "generators",
+        "is_open",
+        "job",
+        "subject",
+        "thread",
+        "why_lost",
+    )
+
+    def __init__(
+        self, thread: object, subject: object, why_lost: Callable[[], FolkmootError | None]
+    ) -> None:
+        self.thread = thread
+        self.subject = subject
+        """What the event loop knows the block by: a claim, or a cursor's consumer."""
+        self.why_lost = why_lost
+        """Returns the error that calls inside the block raise, or None while all is well."""
+        self.job = _current_job()
+        self.generators = _entering_generators()
+        self.is_open = False
+        self.calls: set[Callable[[FolkmootError], None]] = set()
+        """Interrupts each call in progress inside it. For the event loop only."""
+
+
+class Blocks:
+    """The open blocks of one process. Each change is one atomic step, so it needs no lock."""
+
+    def __init__(self) -> None:
+        self._in_generators: set[ref[Block]] = set()
+
+    def enter(self, block: Block) -> None:
+        """Open a block around the calling code."""
+        _ENTERED.set((*map(ref, _open(_ENTERED.get())), ref(block)))
+        block.is_open = True
+        if block.generators:
+            self._in_generators.add(ref(block, self._in_generators.discard))
+
+    def leave(self, block: Block) -> None:
+        """Close a block, from any thread. Idempotent."""
+        block.is_open, block.job, block.generators = False, None, []
+        self._in_generators.discard(ref(block))
+
+    def enclosing(self, thread: object) -> list[Block]:
+        """Return the blocks around the calling code."""
+        entered = _ENTERED.get()
+        found = _open(entered) if entered else []
+        if found:
+            job = _current_job()
+            found = [one for one in found if one.thread is thread and one.job is job]
+        elif entered:
+            _ENTERED.set(())
+        if self._in_generators:
+            stack = _running_generators()
+            others = _open(tuple(self._in_generators)) if stack else []
+            found += [one for one in others if one not in found and stack & {*one.generators}]
+        return found
+
+
+def statement_frame() -> FrameType | None:
+    """Return the innermost frame outside `folkmoot.sync`."""
+    frame = _here()
+    while frame is not None and _module(frame).startswith(_PLUMBING[0]):
+        frame = frame.f_back
+    return frame
+
+
+def _open(blocks: tuple[ref[Block], ...]) -> list[Block]:
+    return [block for one in blocks if (block := one()) is not None and block.is_open]
+
+
+def _here() -> FrameType | None:
+    return sys._getframe(2)  # noqa: SLF001 - documented, despite its name
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def _current_job() -> FrameType | None:
+    """Return the frame in which a `ThreadPoolExecutor` runs the current job, if it does."""
+    pool = sys.modules.get("concurrent.futures.thread")
+    if pool is None:
+        return None
+    frame, names = _here(), vars(pool)
+    while frame is not None and frame.f_globals is not names:
+        frame = frame.f_back
+    return frame
+
+
+def _entering_generators() -> list[FrameType]:
+    """Return the generators whose `with` statements are entering a block, through wrappers."""
+    found, frame = [], _here()
+    while frame is not None:
+        if frame.f_code.co_flags & CO_GENERATOR:
+            found.append(frame)
+        elif frame.f_code.co_name != "__enter__" and not _module(frame).startswith(_PLUMBING):
+            break
+        frame = frame.f_back
+    return found
+
+
+def _running_generators() -> set[FrameType]:
+    found, frame = set(), _here()
+    while frame is not None:
+        if frame.f_code.co_flags & CO_GENERATOR:
+            found.add(frame)
+        frame = frame.f_back
+    return found
