@@ -134,6 +134,7 @@ nav:
           - internals/raft.md
           - internals/members.md
           - internals/sessions.md
+          - internals/client.md
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md

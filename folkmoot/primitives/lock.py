@@ -165,7 +165,7 @@ class Lock(Entered):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling task already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
             LimitExceeded: The lock has too many waiters.

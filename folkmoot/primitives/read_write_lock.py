@@ -104,7 +104,7 @@ class ReadWriteLock(Shared):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling task already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             LimitExceeded: The lock has too many waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
@@ -127,7 +127,7 @@ class ReadWriteLock(Shared):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling task already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             LimitExceeded: The lock has too many waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.

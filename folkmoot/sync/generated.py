@@ -682,7 +682,7 @@ class Lock(Entered[_lock.Lock]):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling thread already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
             LimitExceeded: The lock has too many waiters.
@@ -865,7 +865,7 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling thread already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             LimitExceeded: The lock has too many waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
@@ -892,7 +892,7 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
 
         Raises:
             LockTimeout: The timeout expired. The request is withdrawn.
-            UsageError: The calling thread already holds or is waiting for this lock.
+            UsageError: The call is inside a block that holds this lock.
             LimitExceeded: The lock has too many waiters.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.

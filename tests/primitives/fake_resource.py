@@ -33,7 +33,7 @@ class FakeCall:
 
     def __init__(self, run: Callable[[], Awaitable[Any]]) -> None:
         self.waiter = self
-        self.number, self.sequence, self.error = 1, 1, None
+        self.number, self.sequence, self.index, self.error = 1, 1, 1, None
         self._run = run
         self._answers: list[Any] = []
 

@@ -75,6 +75,25 @@ def test_a_watch_that_falls_behind_does_not_subscribe_again(
             await anyio.sleep(1)
             with monkeypatch.context() as patch:
                 patch.setattr(type(changes._request), "subscribe", refuse)
+                change = await anext(changes)
+            assert isinstance(change, folkmoot.Resync)
+            assert (change.snapshot, change.revision >= revision) == ({"k1": 1, "k2": 2}, True)
+            revision = await b.map("m").set("k3", 3)
+            assert (await anext(changes)).revision == revision
+
+    run(program)
+
+
+def test_a_subscribe_that_was_refused_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object) -> None:
+        raise StorageFull("no command is taken")
+
+    async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
+        async with a.map("m").watch() as changes:
+            await changes._resource.command("unsubscribe", "prefix", "")
+            changes.cut(is_unsubscribed=True)
+            with monkeypatch.context() as patch:
+                patch.setattr(type(changes._request), "subscribe", refuse)
                 with pytest.raises(TimeoutError), anyio.fail_after(5):
                     await anext(changes)  # it keeps retrying
             assert isinstance(await anext(changes), folkmoot.Resync)
