@@ -100,6 +100,8 @@ class QueueMachine(Machine):
     """
 
     type_name = "queue"
+    type_version = 2
+    """From version 2, `limit` keeps an idle queue even if it sets the initial values."""
     can_be_tried = True
     retention = Retention.ENTRIES
     is_proven = True
@@ -114,6 +116,8 @@ class QueueMachine(Machine):
         self._size: int = config.get("size", SIZE_DEFAULT)
         self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
         self._limits = self._size, self._attempts
+        self._is_pinned = False
+        """Whether `limit` has set a value, which would be lost if the queue were removed."""
         self._items: dict[int, Item] = {}
         self._size_bytes = 0
         self._order = QueueOrder()
@@ -265,6 +269,8 @@ class QueueMachine(Machine):
         context.accept()
         self._size = self._size if size is None else size
         self._attempts = self._attempts if attempts is None else attempts
+        if context.version >= 2 and (size, attempts) != (None, None):
+            self._is_pinned = True
 
     @query
     def describe(self, context: QueryContext) -> QueueState:
@@ -379,9 +385,9 @@ class QueueMachine(Machine):
         return all(name in ("put", "ack") for name, _ in commands)
 
     def idle(self) -> bool:
-        """Say whether there is no item, nobody waits for one, and the limits are the first ones."""
+        """Return whether the queue has no items, no waiters and no limits set by `limit`."""
         has_changed = self._limits != (self._size, self._attempts)
-        return not (self._items or self._waits or has_changed)
+        return not (self._items or self._waits or has_changed or self._is_pinned)
 
     # -- what survives a compaction ----------------------------------------------------------------
 
@@ -398,7 +404,7 @@ class QueueMachine(Machine):
             sorted(self._tried.items()),
             [list(one) for one in self._dead.items()],
             [list(key) for key in self._waits.all],
-            [self._size, self._attempts],
+            [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
             *sorted(self._unheard),
         ]
 
@@ -406,7 +412,8 @@ class QueueMachine(Machine):
         """Take what `remainder` gave."""
         self._tokens.last, delivered, tried, dead, waits, limits, *unheard = data
         self._unheard = set(unheard)
-        self._size, self._attempts = limits
+        self._size, self._attempts, *pinned = limits
+        self._is_pinned = bool(pinned)
         for token, session, request, item in delivered:
             self._delivered[token] = session, request, item
             self._takers.setdefault(session, {})[request] = token
