@@ -49,7 +49,7 @@ _OFFER = re.compile(r"(\d{1,18})-([0-9a-f]{32})")
     }
 )
 class HandOver:
-    """`async with cluster.hand_over() as offer`: in its body the offer is to be written down."""
+    """The context manager of `Cluster.hand_over()`. Save the offer that it yields in the block."""
 
     def __init__(self, client: Client, within: Duration, timeout: Duration | None) -> None:
         self._client = client

@@ -42,7 +42,10 @@ class Body(Protocol):
 
 @instead({"with": "async with grant:", "await": "await grant.release()"})
 class Grant:
-    """A grant with its fencing token. `async with grant` guards its body."""
+    """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
+
+    `async with grant` cancels the block if the grant is lost, and releases it on exit.
+    """
 
     def __init__(self, holding: Claim) -> None:
         self._claim = holding
@@ -51,22 +54,22 @@ class Grant:
 
     @property
     def token(self) -> int:
-        """The fencing token: larger than that of every grant of this resource before."""
+        """The fencing token. It is greater than that of every earlier grant of this resource."""
         return self._claim.token
 
     @property
     def part(self) -> int:
-        """How much is held: the permits of a semaphore; else 1."""
+        """The number of permits held for a semaphore, otherwise 1."""
         return self._claim.part
 
     @property
     def fence(self) -> tuple[int, int]:
-        """(resource id, token): `fence=grant` hands it to a write of the toolkit."""
+        """The `(resource ID, token)` pair used when you pass `fence=grant` to a write."""
         return self._claim.fence
 
     @property
     def held(self) -> bool:
-        """Whether it is held, as `check` tells."""
+        """Whether the grant is still held. The non-raising form of `check()`."""
         return self._claim.is_held
 
     def is_of(self, resource: ResourceHandle) -> bool:
@@ -78,9 +81,11 @@ class Grant:
         return error is self._raised
 
     def check(self) -> None:
-        """Raise unless the grant is held. Cheap; may be called from any thread.
+        """Verify that the grant is still held. Does no I/O and is safe in any thread.
 
-        Raises LockLost or LeadershipLost with the cause if it was lost, NotHeld if it was released.
+        Raises:
+            GrantLost: The grant was lost. The subclass, such as `LockLost`, matches the primitive.
+            NotHeld: The grant was released.
         """
         self._claim.check()
 
@@ -95,15 +100,17 @@ class Grant:
         return self._raised
 
     async def put_back(self) -> None:
-        """Give it back as if it had never been taken: nobody has used it."""
+        """Release a grant that was never used."""
         await self.release()
 
     async def release(self) -> None:
-        """Give it back; the next in the queue has it from that same entry on. Idempotent.
+        """Release the grant to the next waiter. Idempotent.
 
-        It has been sent when this returns or raises, cancelled or not. The answer is waited for,
-        shielded, but not beyond the session, whose end would release as well. Raises NotHeld,
-        naming the cause, if the grant was lost before.
+        The release is sent even if the caller is cancelled. The call waits, shielded from
+        cancellation, until the cluster confirms it or the session ends.
+
+        Raises:
+            NotHeld: The grant was already lost. The message gives the cause.
         """
         await self._release(None)
 
@@ -215,7 +222,7 @@ R = TypeVar("R")
 
 @instead({"with": "async with ... as held:", "await": "async with ... as held:"})
 class Guarded(Generic[G]):
-    """`async with` something that is obtained on entering: once, by one task."""
+    """A single-use async context manager that acquires a grant and guards its block."""
 
     is_told = False
     """Who holds it was told already what to write."""
@@ -226,7 +233,14 @@ class Guarded(Generic[G]):
         self._grant: G | None = None
 
     async def obtain(self) -> G:
-        """Obtain it, once. Nothing is guarded yet: `async with` does both."""
+        """Acquire the grant without guarding a block.
+
+        Returns:
+            The grant. You must enter or release it.
+
+        Raises:
+            UsageError: This object was already used.
+        """
         obtain, self._obtain = self._obtain, None
         if obtain is None:
             raise UsageError(f"{self._title} was entered before: make a new one")

@@ -38,19 +38,19 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class Party:
-    """Who holds something, or waits for it."""
+    """A holder or waiter."""
 
     session: int
     client: str
     """The name of the session's client."""
     since: float
-    """Log time in seconds since which it holds, or waits."""
+    """Log time at which it began holding or waiting, in seconds."""
     token: int = 0
-    """The holder's fencing token; 0: it waits."""
+    """The holder's fencing token, or 0 for a waiter."""
     part: int = 1
-    """How much it holds, or wants."""
+    """The number of units held or requested."""
     label: str = ""
-    """What it says of itself."""
+    """The label passed with the request."""
 
     @classmethod
     def of(cls, fields: _held_machine.Party) -> Party:
@@ -68,7 +68,7 @@ def claim_options(ttl: Duration | None, label: str) -> tuple[int | str, ...]:
 
 @attrs.frozen
 class Taken:
-    """Some have come to hold a part."""
+    """One or more requests were granted."""
 
     holders: tuple[Party, ...]
     revision: int
@@ -76,34 +76,33 @@ class Taken:
 
 @attrs.frozen
 class Freed:
-    """Some do not hold any more."""
+    """One or more grants ended."""
 
     tokens: tuple[int, ...]
     cause: Literal["released", "expired", "evicted", "handed over"]
-    """They gave it back; or their session ended; or an operator took it; or another process took it
-    over, which Taken tells next.
+    """`"released"` by the holder, `"expired"` with its session, `"evicted"` by an operator, or
+    `"handed over"` to another process. A hand-over is followed by `Taken`.
     """
     revision: int
 
 
 @attrs.frozen
 class HeldDescription:
-    """Who holds parts of something, and who waits, for operators."""
+    """The holders and waiters of a semaphore or read-write lock."""
 
     size: int
-    """The most that can be held: all parts together."""
+    """The total capacity."""
     held: int
     holding: int
-    """How many hold."""
+    """Total number of holders."""
     holders: tuple[Party, ...]
-    """The first PARTIES_LISTED_MAX of them."""
+    """The first holders. Long lists are truncated."""
     waiting: int
-    """How many wait."""
+    """Total number of waiters."""
     waiters: tuple[Party, ...]
-    """In order, the first PARTIES_LISTED_MAX of them."""
+    """The first waiters, in queue order. Long queues are truncated."""
     time: float
-    """Log time of the last entry, in seconds. While there are no writes, that is some seconds ago.
-    """
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
     @classmethod
     def of(cls, found: HeldState) -> HeldDescription:
@@ -130,31 +129,53 @@ def held_words(
     *,
     is_exclusive: bool = True,
 ) -> ClaimKind:
-    """Return the words of something that a HeldMachine keeps."""
+    """Describe the grants of a `HeldMachine` for its proxy.
+
+    Args:
+        name: The noun used in error messages, such as `"lock"`.
+        lost: The error to raise when a grant is lost.
+        timeout: The error to raise when a wait times out.
+        token: Extracts the fencing token from the acquiring command's result.
+        is_exclusive: Reject a request from a task that already holds or awaits a grant.
+
+    Returns:
+        The value for the proxy's `_words` class attribute.
+    """
     ends = HeldMachine.withdraw, HeldMachine.release
     words = ClaimKind(name, lost, timeout, token, *ends, is_exclusive=is_exclusive)
     return attrs.evolve(words, outlives_its_client=True)
 
 
 class Held(Proxy):
-    """What all have in common of which clients hold a part."""
+    """Base class of proxies for a `HeldMachine`."""
 
     _words: ClassVar[ClaimKind]
 
     async def release(self, grant: Grant | None = None) -> None:
-        """Give a grant back, as `grant.release()` does; None: what this task has acquired.
+        """Release a grant, like `grant.release()`.
 
-        Raises NotHeld where this task has none, as it was lost or released before.
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling task holds none.
+            UsageError: The grant belongs to another resource.
         """
         await self._grant(grant).release()
 
     async def extend(
         self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
     ) -> None:
-        """Let a grant last for `ttl` from now on; None: what this task has acquired.
+        """Replace a grant's TTL.
 
-        Then its body is cancelled, and others get it when that has ended. Raises NotHeld (not
-        applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            ttl: Seconds from now until the grant is revoked.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
         """
         grant = self._grant(grant)
         grant.check()
@@ -205,21 +226,34 @@ class Held(Proxy):
 
 
 class Shared(Held):
-    """What several may hold parts of at a time."""
+    """Base class of proxies for a `SharedMachine`, which allows several holders."""
 
     async def evict(self, token: int, *, timeout: Duration | None = None) -> bool:
-        """Take from its holder what is held under a token: for operators. False: nothing was.
+        """Forcibly end a grant.
 
-        The next have it in the same entry, and the holder is told: its body is cancelled when the
-        event arrives, so for a moment both may run. Only the tokens tell them apart.
+        The next waiters are served immediately. The old holder keeps running until it is notified,
+        so they can overlap; only fencing protects against that.
+
+        Args:
+            token: The grant's fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the grant existed.
         """
         return await self._resource.command(SharedMachine.evict, token, timeout=timeout)
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
-        """Return a watch of who holds parts of it, to be entered with `async with`.
+        """Watch the holders.
 
-        It yields Taken and Freed and, where some were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
+            missed events; its snapshot is a `HeldDescription`.
         """
         changes: dict[str, Callable[[Any, int], HeldChange]] = {
             "granted": lambda parties, index: Taken(tuple(map(Party.of, parties)), index),
@@ -230,13 +264,17 @@ class Shared(Held):
         )
 
     async def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
-        """Return who holds how much, who waits in which order, and since when."""
+        """Return the current holders and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         found, _ = await self._read(SharedMachine.describe, **options)
         return HeldDescription.of(found)
 
 
 class Entered(Held):
-    """What can be entered by itself, with `async with lock`."""
+    """Base class of proxies that support `async with proxy` directly."""
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource)
@@ -244,7 +282,7 @@ class Entered(Held):
         self._entered: dict[object, Guarded[Grant]] = {}
 
     def hold(self) -> Guarded[Grant]:
-        """Return what `async with` enters."""
+        """Return the context manager that `async with proxy` enters. Subclasses implement it."""
         raise NotImplementedError
 
     async def __aenter__(self) -> Grant:

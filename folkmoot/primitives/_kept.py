@@ -50,7 +50,7 @@ class Kept(Generic[V]):
         timeout: Duration | None = 0,
     ) -> None:
         self.name = name
-        """Under which it is known; if it is given by the cluster, once it is entered."""
+        """The name under which it is listed. A generated name is available after entering."""
         self._resource = resource
         self._values = values
         self._value, self._data = value, values.encode(name, value)
@@ -63,17 +63,22 @@ class Kept(Generic[V]):
 
     @property
     def is_listed(self) -> bool:
-        """Whether others see it under its name, as far as this client knows.
+        """Whether other clients can see it, as far as this client knows.
 
-        After the loss of a session it is false until it has joined again, which it cannot while
-        another has its name.
+        After session expiry it is false until the client has rejoined, which requires the name to
+        be free.
         """
         member = self._member
         session_id = member.listed_in if member is not None and member.is_open else 0
         return session_id != 0 and not self._resource.client.has_expired(session_id)
 
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
-        """Change the value, which others see. Watches hear Changed."""
+        """Change the published value. Watchers receive `Changed`.
+
+        Args:
+            value: The new value.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         await self._update(lambda _: value, timeout)
 
     async def _update(self, change: Callable[[V], V], timeout: Duration | None) -> None:

@@ -10,24 +10,25 @@ from folkmoot.core.types import Consistency, Duration, seconds
 
 
 class ReadOptions(TypedDict, total=False):
-    """Options of a read, which changes nothing, whatever it raises."""
+    """Keyword arguments that every read accepts."""
 
     consistency: Consistency | str
-    """What it promises: "linearizable" (the default), "lease" or "sequential"."""
+    """One of `"linearizable"` (the default), `"lease"` and `"sequential"`."""
     at_least: int
-    """A revision, perhaps from another process: the answer is not older."""
+    """The oldest revision that the result may reflect. It can come from another process."""
     timeout: Duration | None
-    """How long the caller will wait; then OperationTimeout. None: for as long as it takes."""
+    """Seconds to wait before raising `OperationTimeout`. By default there is no limit."""
 
 
 class WriteOptions(TypedDict, total=False):
-    """Options of a write."""
+    """Keyword arguments that writes accept."""
 
     fence: Fence | None
-    """A grant: the write is refused with Fenced once that has ended."""
+    """A grant that must still be held. Otherwise the write raises `Fenced`."""
     timeout: Duration | None
-    """How long the caller will wait: then OperationTimeout (it was not applied) or OutcomeUnknown
-    (it may have been). None: for as long as the session lives."""
+    """Seconds to wait before raising `OperationTimeout` (not applied) or `OutcomeUnknown` (possibly
+    applied). By default the call waits for as long as the session lasts.
+    """
 
 
 def time_to_live(ttl: Duration | None) -> int:

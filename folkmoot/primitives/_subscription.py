@@ -56,7 +56,7 @@ PAGE_MESSAGES = 256
 
 @attrs.frozen
 class Gap:
-    """Messages with revisions above `after` and up to `upto` are gone: retention has passed."""
+    """Messages that are no longer retained: those with `after < revision <= upto`."""
 
     after: int
     upto: int

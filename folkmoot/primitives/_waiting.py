@@ -37,7 +37,7 @@ Answer = tuple[Any, int]
 
 @attrs.frozen
 class Waits:
-    """Who waits for something, for operators."""
+    """A waiter at a latch or barrier."""
 
     session: int
     client: str
@@ -129,7 +129,7 @@ class _Wait(Request):
 
 
 class Waiting(Proxy):
-    """What those have in common that wait."""
+    """Base class of proxies for a `WaitingMachine`."""
 
     _abandon: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
     """The command that ends a request which nobody wants any more, whatever has become of it."""

@@ -80,11 +80,11 @@ _CUTS_MAX = 8
 
 @attrs.frozen
 class Resync(Generic[S]):
-    """The whole present state: changes before it may have been missed, none after it is."""
+    """The current state, delivered at the start of a watch or in place of missed events."""
 
     snapshot: S
     revision: int
-    """The state is that at this index; the changes that follow have greater revisions."""
+    """The snapshot's revision. Later events have greater revisions."""
 
 
 @attrs.frozen
@@ -258,17 +258,20 @@ def feed_of(resource: ResourceHandle) -> Feed:
 
 @instead(READER)
 class Watch(Generic[C]):
-    """An asynchronous iterator over what happens to a resource, to be entered with `async with`.
+    """An async iterator over a resource's changes.
 
-        async with flags.watch() as changes:
-            async for change in changes: ...
+    ```python
+    async with flags.watch() as changes:
+        async for change in changes:
+            print(change)
+    ```
 
-    One task reads at a time. Cancelling a read loses nothing: the next one goes on where it was.
+    Only one task can read at a time. Cancelling a read loses no event.
 
-    - The buffer holds the changes after `revision` that the reader has not taken, in log order; it
-      is empty, and stays empty, while the watch is cut.
-    - While there is a backlog, the buffer is for the state that is being read, not for the reader.
-    - A cut is mended by the reader's next read. An end is final; what is buffered is read first.
+    - The buffer holds the unread changes after `revision`, in log order. After an overflow or a
+      lost subscription it stays empty until the next read resynchronizes the watch.
+    - During resynchronization, buffered changes update the snapshot instead of being delivered.
+    - An ended watch stays ended, but delivers its buffered changes first.
     """
 
     def __init__(
@@ -281,7 +284,7 @@ class Watch(Generic[C]):
     ) -> None:
         self.source = source
         self.revision = 0
-        """The reader gets every change after this index. 0 until the watch is entered."""
+        """The revision after which changes are delivered. 0 until the watch is entered."""
         self._resource = resource
         self._feed: Feed
         self._request: SubscribeRequest
@@ -337,7 +340,7 @@ class Watch(Generic[C]):
         self.close()
 
     def close(self) -> None:
-        """End the watch; a task that waits in it finds it exhausted. Does not wait. Idempotent."""
+        """Close the watch without waiting, and end any iteration. Idempotent."""
         if not self._is_open:
             return
         self._is_open = False

@@ -758,19 +758,30 @@ class Lock(Entered[_lock.Lock]):
         return self._run(lambda: self._async.describe(**options))
 
     def release(self, grant: Grant | None = None) -> None:
-        """Give a grant back, as `grant.release()` does; None: what this thread has acquired.
+        """Release a grant, like `grant.release()`.
 
-        Raises NotHeld where this thread has none, as it was lost or released before.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling thread holds none.
+            UsageError: The grant belongs to another resource.
         """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
         self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
     ) -> None:
-        """Let a grant last for `ttl` from now on; None: what this thread has acquired.
+        """Replace a grant's TTL.
 
-        Then its body is told (see `held.lost`), and others get it when that has ended. Raises
-        NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            ttl: Seconds from now until the grant is revoked.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
 
@@ -916,40 +927,67 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
         self._run(lambda: self._async.downgrade(counterpart_of(grant), timeout=timeout))
 
     def evict(self, token: int, *, timeout: Duration | None = None) -> bool:
-        """Take from its holder what is held under a token: for operators. False: nothing was.
+        """Forcibly end a grant.
 
-        The next have it in the same entry, and the holder is told: its body is told (see
-        `held.lost`) when the event arrives, so for a moment both may run. Only the tokens tell them
-        apart.
+        The next waiters are served immediately. The old holder keeps running until it is notified,
+        so they can overlap; only fencing protects against that.
+
+        Args:
+            token: The grant's fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the grant existed.
         """
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
-        """Return a watch of who holds parts of it, to be entered with `with`.
+        """Watch the holders.
 
-        It yields Taken and Freed and, where some were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
+            missed events; its snapshot is a `HeldDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
-        """Return who holds how much, who waits in which order, and since when."""
+        """Return the current holders and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
     def release(self, grant: Grant | None = None) -> None:
-        """Give a grant back, as `grant.release()` does; None: what this thread has acquired.
+        """Release a grant, like `grant.release()`.
 
-        Raises NotHeld where this thread has none, as it was lost or released before.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling thread holds none.
+            UsageError: The grant belongs to another resource.
         """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
         self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
     ) -> None:
-        """Let a grant last for `ttl` from now on; None: what this thread has acquired.
+        """Replace a grant's TTL.
 
-        Then its body is told (see `held.lost`), and others get it when that has ended. Raises
-        NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            ttl: Seconds from now until the grant is revoked.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
 
@@ -1095,41 +1133,68 @@ class Semaphore(Entered[_semaphore.Semaphore]):
         return self._run(lambda: self._async.resize(permits, timeout=timeout))
 
     def release(self, grant: Grant | None = None) -> None:
-        """Give a grant back, as `grant.release()` does; None: what this thread has acquired.
+        """Release a grant, like `grant.release()`.
 
-        Raises NotHeld where this thread has none, as it was lost or released before.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling thread holds none.
+            UsageError: The grant belongs to another resource.
         """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
         self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
     ) -> None:
-        """Let a grant last for `ttl` from now on; None: what this thread has acquired.
+        """Replace a grant's TTL.
 
-        Then its body is told (see `held.lost`), and others get it when that has ended. Raises
-        NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            ttl: Seconds from now until the grant is revoked.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
 
     def evict(self, token: int, *, timeout: Duration | None = None) -> bool:
-        """Take from its holder what is held under a token: for operators. False: nothing was.
+        """Forcibly end a grant.
 
-        The next have it in the same entry, and the holder is told: its body is told (see
-        `held.lost`) when the event arrives, so for a moment both may run. Only the tokens tell them
-        apart.
+        The next waiters are served immediately. The old holder keeps running until it is notified,
+        so they can overlap; only fencing protects against that.
+
+        Args:
+            token: The grant's fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the grant existed.
         """
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
     def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
-        """Return a watch of who holds parts of it, to be entered with `with`.
+        """Watch the holders.
 
-        It yields Taken and Freed and, where some were missed, Resync with a description as its
-        snapshot. With `initial`, a Resync comes first.
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
+            missed events; its snapshot is a `HeldDescription`.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
 
     def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
-        """Return who holds how much, who waits in which order, and since when."""
+        """Return the current holders and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         return self._run(lambda: self._async.describe(**options))
 
 
@@ -2550,19 +2615,30 @@ class Schedule(Proxy[_schedule.Schedule]):
         self._run(lambda: self._async.forget(**options))
 
     def release(self, grant: Grant | None = None) -> None:
-        """Give a grant back, as `grant.release()` does; None: what this thread has acquired.
+        """Release a grant, like `grant.release()`.
 
-        Raises NotHeld where this thread has none, as it was lost or released before.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling thread holds none.
+            UsageError: The grant belongs to another resource.
         """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
         self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
     ) -> None:
-        """Let a grant last for `ttl` from now on; None: what this thread has acquired.
+        """Replace a grant's TTL.
 
-        Then its body is told (see `held.lost`), and others get it when that has ended. Raises
-        NotHeld (not applied) where it is not held any more.
+        Args:
+            grant: The grant, or `None` for the one that the calling thread acquired.
+            ttl: Seconds from now until the grant is revoked.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
         """
         self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
 

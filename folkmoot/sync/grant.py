@@ -57,7 +57,11 @@ E = TypeVar("E", bound=_held.Entered)
 
 @instead({"async with": "with grant:", "await": "grant.release()"})
 class Grant:
-    """A grant with its fencing token. `with grant` guards its body."""
+    """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
+
+    `with grant` releases it on exit, and raises `GrantLost` if it was lost. A thread cannot be
+    cancelled, so long-running code should use `check()` or `lost`.
+    """
 
     def __init__(self, cluster: ClusterBase, counterpart: _guarded_grant.Grant) -> None:
         self._cluster = cluster
@@ -69,30 +73,30 @@ class Grant:
 
     @property
     def token(self) -> int:
-        """The fencing token: larger than that of every grant of this resource before."""
+        """The fencing token. It is greater than that of every earlier grant of this resource."""
         return self._async.token
 
     @property
     def part(self) -> int:
-        """How much is held: the permits of a semaphore; else 1."""
+        """The number of permits held for a semaphore, otherwise 1."""
         return self._async.part
 
     @property
     def fence(self) -> tuple[int, int]:
-        """(resource id, token): `fence=grant` hands it to a write of the toolkit."""
+        """The `(resource ID, token)` pair used when you pass `fence=grant` to a write."""
         return self._async.fence
 
     @property
     def held(self) -> bool:
-        """Whether it is held, as `check` tells."""
+        """Whether the grant is still held. The non-raising form of `check()`."""
         return self._process is this_process() and self._async.held
 
     @property
     def lost(self) -> threading.Event:
-        """Set when the grant is lost, before another client can have it. Not by releasing it.
+        """An event that is set when the grant is lost, but not when it is released.
 
-        Also set when the program ends around a daemon thread, which should leave its body then; and
-        in a fork, which holds nothing of its parent's.
+        It is also set in a forked child, which inherits no grants, and when the program exits while
+        a daemon thread holds the grant.
         """
         if self._process is not this_process():
             gone = Lost()  # without the parent's callbacks
@@ -101,23 +105,29 @@ class Grant:
         return self._body.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback()` in a thread of its own when `lost` is set; now, if it is."""
+        """Register a callback for when `lost` is set. If it already is, the callback starts now.
+
+        Args:
+            callback: Called without arguments in a new thread.
+        """
         self._body.lost.add(callback)
 
     def check(self) -> None:
-        """Raise unless the grant is held. Cheap; may be called from any thread.
+        """Verify that the grant is still held. Does no I/O and is safe in any thread.
 
-        Raises LockLost or LeadershipLost with the cause if it was lost, NotHeld if it was released,
-        and in a fork, which holds nothing of its parent's.
+        Raises:
+            GrantLost: The grant was lost. The subclass, such as `LockLost`, matches the primitive.
+            NotHeld: The grant was released, or this is a forked child.
         """
         if self._process is not this_process():
             raise NotHeld(f"process {self._process.number} holds {self!r}, and not its fork")
         self._async.check()
 
     def release(self) -> None:
-        """Give it back; the next in the queue has it from that same entry on. Idempotent.
+        """Release the grant to the next waiter. Idempotent.
 
-        Raises NotHeld, naming the cause, if the grant was lost before, and in a fork.
+        Raises:
+            NotHeld: The grant was already lost, or this is a forked child.
         """
         if self._process is not this_process():
             self.check()
@@ -178,68 +188,81 @@ class Grant:
 
 
 class Term(Grant, Generic[V]):
-    """A reign: `token`, `fence`, `check()`, `lost`, `proclaim(value)`, `resign()`."""
+    """The grant for one leadership term."""
 
     _async: election.Term[V]
 
     @property
     def number(self) -> int:
-        """The leader's number as a candidate."""
+        """The leader's candidate number."""
         return self._async.number
 
     def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
-        """Change what the leader says of itself; return the revision. Watches hear Proclaimed.
+        """Publish a new value for the leader. Watchers receive `Proclaimed`.
 
-        Raises NotHeld (not applied) once the reign has ended.
+        Args:
+            value: The value that other clients see for the leader.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: The term has ended.
         """
         return self._cluster.run(lambda: self._async.proclaim(value, timeout=timeout))
 
     def resign(self) -> None:
-        """End the reign now, as `release` does: the rest of the body is not guarded any more."""
+        """End the term now, like `release()`. The rest of the block runs unguarded."""
         self.release()
 
 
 class Task(Grant, Generic[V]):
-    """An item that this thread works on: `value`, `attempt`, `token`, `check()`, `lost`.
+    """The grant for a queue item that is being processed.
 
-    `with task` acknowledges it when the body ends, and lets it `fail` when that raises. A body that
-    Ctrl-C interrupts gives it back as if it had never been taken; so does one that the end of the
-    program has asked to leave.
+    `with task` acknowledges the item if the block succeeds, and fails it if the block raises an
+    `Exception`. Ctrl-C or program exit puts the item back without counting the attempt.
     """
 
     _async: queue.Task[V]
 
     @property
     def id(self) -> int:
-        """The item's id."""
+        """The item's ID, as returned by `Queue.put()`."""
         number: int = self._async.id
         return number
 
     @property
     def attempt(self) -> int:
-        """The how many-th delivery this is, from 1 on."""
+        """The number of this delivery, starting at 1."""
         attempt: int = self._async.attempt
         return attempt
 
     @property
     def value(self) -> V:
-        """What was put."""
+        """The item's value, or an `Undecodable` if it cannot be decoded."""
         return self._async.value
 
     def fail(
         self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
     ) -> None:
-        """Give the item back: it comes again after a delay, or is dead after too many attempts.
+        """Schedule the item for a retry, or dead-letter it if no attempts remain.
 
-        `delay`: instead of the queue's `retry_delay`, which is doubled with each attempt.
-        `is_hopeless`: it is dead at once. `reason`: what operators see of a dead one.
+        Args:
+            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
+                each attempt, up to one hour.
+            is_hopeless: Dead-letter the item immediately.
+            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+
+        Raises:
+            NotHeld: The item was already lost.
         """
         self._cluster.clean_up(
             lambda: self._async.fail(delay=delay, is_hopeless=is_hopeless, reason=reason)
         )
 
     def put_back(self) -> None:
-        """Give the item back as if it had never been taken: it comes again at once."""
+        """Return the item for immediate redelivery without counting the attempt."""
         self._cluster.clean_up(self._async.put_back)
 
     async def _before_release(self, caller: Caller) -> None:
@@ -249,18 +272,18 @@ class Task(Grant, Generic[V]):
 
 
 class Firing(Grant):
-    """One occurrence, for which this thread works: `due`, `token`, `check()`, `lost`."""
+    """The grant for one occurrence of a scheduled job."""
 
     _async: schedule.Firing
 
     @property
     def due(self) -> float:
-        """When it was due: seconds of UTC since 1970."""
+        """The scheduled time, as a Unix timestamp."""
         return self._async.due
 
 
 class Locks:
-    """All of some locks around a body: `with cluster.locks("a", "b", timeout=5) as held`."""
+    """Several locks acquired together: `with cluster.locks("a", "b") as held`."""
 
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], locks.Locks]) -> None:
         make(cluster.session().cluster)  # or it raises, before anything is entered
@@ -270,9 +293,14 @@ class Locks:
         self._stack = ExitStack()
 
     def obtain(self) -> locks.Grants[Grant]:
-        """Wait for all of them, at most for the timeout; return the grants by name.
+        """Acquire all the locks without guarding a block. Prefer `with`.
 
-        Nothing is guarded yet: `with` does both.
+        Returns:
+            The grants, keyed by lock name. You must release each one.
+
+        Raises:
+            LockTimeout: The timeout expired. None of the locks is held.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
         cluster, make = self._cluster, self._make
         return obtain_all(cluster, Grant, lambda: make(cluster.session().cluster).obtain())
@@ -315,7 +343,7 @@ R = TypeVar("R")
 
 @instead({"async with": "with ... as held:", "await": "with ... as held:"})
 class Guarded(Generic[G]):
-    """`with` something that is obtained on entering: once, by one thread."""
+    """A single-use context manager that acquires a grant and guards its block."""
 
     def __init__(
         self,
@@ -331,7 +359,14 @@ class Guarded(Generic[G]):
         self._grant: G | None = None
 
     def obtain(self) -> G:
-        """Obtain it, once. Nothing is guarded yet: `with` does both."""
+        """Acquire the grant without guarding a block.
+
+        Returns:
+            The grant. You must enter or release it.
+
+        Raises:
+            UsageError: This object was already used.
+        """
         make, self._make = self._make, None
         if make is None:
             raise UsageError(f"{self._title} was entered before: make a new one")

@@ -31,12 +31,16 @@ class Kept(Generic[K]):
 
     @property
     def name(self) -> str:
-        """Under which it is known; if it is given by the cluster, once it is entered."""
+        """The name under which it is listed. A generated name is available after entering."""
         return self._async.name
 
     @property
     def is_listed(self) -> bool:
-        """Whether others see it under its name, as far as this client knows."""
+        """Whether other clients can see it, as far as this client knows.
+
+        After session expiry it is false until the client has rejoined, which requires the name to
+        be free.
+        """
         return self._process is this_process() and self._async.is_listed
 
     def __enter__(self) -> Self:
@@ -58,40 +62,81 @@ class Kept(Generic[K]):
 
 
 class Membership(Kept[group.Membership[V]], Generic[V]):
-    """A member of a group, while its body runs: `name`, `share(keys)`, `update`, `send`."""
+    """A membership of a group, returned by `Group.join()`."""
 
     def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:
-        """Return the keys that `assign` gives to this member; none while it is not listed."""
+        """Return the keys that `Group.assign()` gives this member, or none while it is unlisted.
+
+        Args:
+            keys: The keys to distribute, such as partition or shard names.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
         wanted = list(keys)
         return self._cluster.run(lambda: self._async.share(wanted, **options))
 
     def update(self, value: V, *, timeout: Duration | None = None) -> None:
-        """Change the value, which others see. Watches hear Changed."""
+        """Change the published value. Watchers receive `Changed`.
+
+        Args:
+            value: The new value.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         self._cluster.run(lambda: self._async.update(value, timeout=timeout))
 
     def send(self, value: Any, to: str = "", **options: Unpack[WriteOptions]) -> int:
-        """Send a message as this member, to another one or to all; return how many got it."""
+        """Send a message from this member. See `Group.send()`.
+
+        Args:
+            value: The message.
+            to: The recipient's name. An empty string sends to all members.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of members addressed.
+        """
         return self._cluster.run(lambda: self._async.send(value, to, **options))
 
     def messages(self, *, buffer: int = BUFFER_EVENTS) -> Watch[group.GroupMessage | Resync[None]]:
-        """Return the messages to this member, from entering on: for `with`.
+        """Receive the messages sent to this member from the time the watch is entered.
 
-        Where some were missed, it yields Resync: this client did not read, or lost its session.
+        Args:
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            A context manager and iterator of `GroupMessage` objects. A `Resync` means that messages
+            may have been missed, because of a slow reader, session expiry or a very large
+            transaction.
         """
         return Watch(self._cluster, lambda: self._async.messages(buffer=buffer))
 
 
 class Registration(Kept[registry.Registration]):
-    """An instance that is listed while its body runs: `name`, `set_healthy(False)`."""
+    """A registered service instance, returned by `Registry.register()`."""
 
     def update(self, value: registry.Instance, *, timeout: Duration | None = None) -> None:
-        """Change what others read of it. Watches hear Changed."""
+        """Change the published value. Watchers receive `Changed`.
+
+        Args:
+            value: The new value.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         self._cluster.run(lambda: self._async.update(value, timeout=timeout))
 
     def set_metadata(self, metadata: dict[str, Any], *, timeout: Duration | None = None) -> None:
-        """Say something else of it: its load, say. Watches hear Changed."""
+        """Replace the instance's metadata. Watchers receive `Changed`.
+
+        Args:
+            metadata: The new metadata.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         self._cluster.run(lambda: self._async.set_metadata(metadata, timeout=timeout))
 
     def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
-        """Say whether it can be used. Watches hear Changed."""
+        """Set the instance's health. Watchers receive `Changed`.
+
+        Args:
+            is_healthy: Whether clients should use this instance.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
         self._cluster.run(lambda: self._async.set_healthy(is_healthy, timeout=timeout))

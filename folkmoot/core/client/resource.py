@@ -81,21 +81,25 @@ def name_of(operation: Any, kind: str, machine: type | None = None) -> str:
 
 
 class ResourceListener(Protocol):
-    """A listener for the events of a resource. Called from the session's loop, in order; must not
-    block, await or raise.
-    """
+    """Receives a resource's events in order. Its methods must not block, await or raise."""
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
-        """A machine published this to our session. Each event comes once, in log order.
+        """Handle an event published to this session. Each arrives once, in log order.
 
-        A "resync" that comes from a hand-over, and from no entry, has the index 0.
+        Args:
+            index: The log index, or 0 for a `"resync"` caused by a hand-over.
+            kind: The event's name.
+            payload: The event's data.
         """
 
     def on_state(self, state: ConnectionState, cause: str) -> None:
-        """The client changed its state.
+        """Handle a change of connection state.
 
-        EXPIRED: registrations and grants of the old session are gone. CONNECTED after that: there
-        is a new session, under which nothing is registered yet.
+        `EXPIRED` ends all subscriptions and grants. The next `CONNECTED` is a new session.
+
+        Args:
+            state: The new state.
+            cause: The reason for the change.
         """
 
 
@@ -135,11 +139,11 @@ class GuardRequest(Request):
 
 
 class Fence(Protocol):
-    """A token that a write can be fenced with: the grant of a lock, the term of a leader."""
+    """Anything that can be passed as `fence=`, such as a lock grant or a leadership term."""
 
     @property
     def fence(self) -> tuple[int, int]:
-        """(resource id, token)."""
+        """The `(resource ID, token)` pair."""
         ...
 
 
@@ -166,7 +170,7 @@ class Awaited:
 
 
 class Call(Awaited, Command, Generic[R]):
-    """A command that was issued. Await it with `wait`, or leave it."""
+    """A command issued by `ResourceHandle.send()`."""
 
     __slots__ = ("resource", "waiter")
     is_plain: ClassVar[bool] = True
@@ -184,13 +188,20 @@ class Call(Awaited, Command, Generic[R]):
         self.waiter = resource.client.waiter_type()
 
     async def wait(self, timeout: Duration | None = None) -> R:
-        """Return the answer.
+        """Wait for the result. Cancellation or a timeout withdraws the command if it is unsent.
 
-        Cancelled, or out of time, it withdraws the command. Raises OperationTimeout when the time
-        ran out before the command was sent: not applied. OutcomeUnknown when it was sent: it may be
-        applied. CommandError as the machine answered; SessionExpired (not applied) or
-        OutcomeUnknown when the session ended first. Under lasting overload one with a timeout may
-        end early, with Overloaded: not applied.
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The command's result.
+
+        Raises:
+            CommandError: The machine rejected the command.
+            OperationTimeout: The timeout expired before the command was sent.
+            OutcomeUnknown: The command was sent, but the timeout or session expired first.
+            SessionExpired: The session expired and the command was not applied.
+            Overloaded: A command with a timeout was dropped, unsent, under sustained overload.
         """
         waiter, client = self.waiter, self.resource.client
         if client.stopped_blocks and anyio.current_effective_deadline() == -math.inf:
@@ -214,11 +225,15 @@ class Call(Awaited, Command, Generic[R]):
         return value
 
     def abandon(self) -> None:
-        """The answer is not wanted. The command goes on all the same, in its place."""
+        """Discard the result. The command still runs in its turn."""
         self.waiter.set_exception(UsageError("this call was abandoned: its answer is dropped"))
 
     def withdraw(self) -> bool:
-        """Give up: what was not sent never will be. Tell whether that is so."""
+        """Discard the result, and cancel the command if it has not been sent.
+
+        Returns:
+            Whether the command was cancelled.
+        """
         unsent = self.resource.client.core.pipeline.withdraw(self)
         self.abandon()
         return unsent
@@ -352,11 +367,10 @@ class Undo(Call[Any]):
 
 
 class ResourceHandle:
-    """One named resource, as its proxies use it. Made by `Client.resource`, which shares it; does
-    no I/O by itself.
+    """A handle for calling a state machine's commands and queries. See `Cluster.resource()`.
 
-    It opens with its first command. After the session was lost it opens again, by name. When the
-    last holder lets it go, the directory is told, so that what is idle can be collected.
+    The first command opens the resource, and it is reopened by name after session expiry. Dropping
+    the last reference closes it, so that an idle resource can be removed.
     """
 
     __slots__ = ("__weakref__", "client", "listeners", "machine", "target")
@@ -368,26 +382,26 @@ class ResourceHandle:
         self.target = target
         self.listeners: dict[ResourceListener, None] = {}
         self.machine: type | None = None
-        """The class of its machine, where it was asked for by that."""
+        """The state machine's class, if the handle came from `Cluster.resource()`."""
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The resource's name."""
         return self.target.name
 
     @property
     def type_name(self) -> str:
-        """The type of its machine."""
+        """The state machine's type name."""
         return self.target.type_name
 
     @property
     def resource_id(self) -> int:
-        """Its id; 0 until the present session has learned it."""
+        """The resource's ID, or 0 until the current session has learned it."""
         return self.target.id
 
     @property
     def session_id(self) -> int:
-        """The present session's id; 0 while there is none."""
+        """The current session's ID, or 0 if there is none."""
         return self.client.session_id
 
     @overload
@@ -413,11 +427,22 @@ class ResourceHandle:
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
     ) -> Any:
-        """Issue a command, a method of the machine or its name, and return its answer.
+        """Run a command. Without a timeout, it waits for as long as the session lasts.
 
-        Raises as `Call.wait` and `send` do.
+        Args:
+            operation: The machine's method, or its name.
+            *args: The operation's arguments, as plain data.
+            timeout: Seconds to wait for the response. `None` means no limit.
+            fence: A grant that must still be held when the command is applied.
 
-        Without a timeout it waits through changes of leader for as long as the session lives.
+        Returns:
+            The command's result.
+
+        Raises:
+            CommandError: The machine rejected the command.
+            OperationTimeout: The timeout expired before the command was sent.
+            OutcomeUnknown: The command was sent, but the timeout or session expired first.
+            SessionExpired: The session expired and the command was not applied.
         """
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
         return await self.send(operation, *args, fence=fence).wait(timeout_s)
@@ -439,10 +464,22 @@ class ResourceHandle:
         *args: Any,
         fence: Fence | tuple[int, int] | None = None,
     ) -> Call[Any]:
-        """Issue a command at once; its place in the session's order is decided by this call.
+        """Issue a command without waiting. Commands are applied in the order issued.
 
-        Raises, with nothing sent: UsageError for arguments that are not plain data, TooLarge,
-        ClosedError, ResourceDeleted, and Overloaded when `outbox_max` operations wait to be sent.
+        Args:
+            operation: The machine's method, or its name.
+            *args: The operation's arguments, as plain data.
+            fence: A grant that must still be held when the command is applied.
+
+        Returns:
+            A `Call` whose `wait()` returns the result.
+
+        Raises:
+            UsageError: An argument is not plain data.
+            TooLarge: The command exceeds the size limit.
+            ClosedError: The client is closed.
+            ResourceDeleted: The resource was deleted.
+            Overloaded: `outbox_max` operations are already waiting to be sent.
         """
         if self.target.deleted:
             raise self._deleted()
@@ -477,10 +514,21 @@ class ResourceHandle:
         at_least: int = 0,
         timeout: Duration | None = None,
     ) -> tuple[Any, int]:
-        """Read: return the answer and the log index at which it was evaluated. Changes nothing,
-        whatever it raises.
+        """Run a read-only query.
 
-        `at_least` is an index taken from another answer: the read sees at least that state.
+        Args:
+            operation: The machine's method, or its name.
+            *args: The operation's arguments, as plain data.
+            consistency: The consistency level.
+            at_least: The oldest revision that the result may reflect.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The result and the log index at which it was evaluated.
+
+        Raises:
+            CommandError: The machine rejected the query.
+            OperationTimeout: The timeout expired.
         """
         if self.target.deleted:
             raise self._deleted()
@@ -523,23 +571,35 @@ class ResourceHandle:
         *args: object,
         is_needed: Callable[[], bool] = lambda: True,
     ) -> Call[Any]:
-        """An alias of `undo()`.
+        """Issue a cleanup command and retry it until it is applied or the session ends.
+
+        It keeps its position among the session's commands, even under overload.
 
         Args:
-            operation: A command method of the state machine.
-            *args: Its arguments.
-            is_needed: Ignored, because the command is never repeated out of order.
+            operation: The machine's method.
+            *args: The operation's arguments, as plain data.
+            is_needed: Decides whether to reissue the command if the resource was deleted and
+                recreated.
+
+        Returns:
+            A `Call`, which you need not wait for.
         """
         return self.undo(operation, *args)
 
     def listen(self, listener: ResourceListener) -> None:
-        """Call `listener` from now on. The client holds neither it nor this resource: the caller
-        listens must.
+        """Register an event listener. You must keep references to both it and this handle.
+
+        Args:
+            listener: The listener to add.
         """
         self.listeners[listener] = None
 
     def unlisten(self, listener: ResourceListener) -> None:
-        """Stop calling `listener`; nothing happens where it does not listen."""
+        """Remove an event listener, if it is registered.
+
+        Args:
+            listener: The listener to remove.
+        """
         self.listeners.pop(listener, None)
 
     def __repr__(self) -> str:
