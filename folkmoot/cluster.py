@@ -737,8 +737,9 @@ class Cluster:
     ) -> Callable[[Callable[P, Awaitable[Any]]], Callable[P, Awaitable[Any]]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        Calls run one at a time across all processes. If the lock is lost, the function is
-        cancelled. To run a job only once per occurrence, use `schedule()`.
+        Calls run one at a time across all processes. If the lock is lost, the call raises
+        `LockLost`. A coroutine is cancelled first; a blocking function cannot be. To run a job only
+        once per occurrence, use `schedule()`.
 
         Args:
             name: The lock's name.

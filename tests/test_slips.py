@@ -67,7 +67,7 @@ SLIPS = [
     ("await c.map('m').set('k', 1, ttl='5')", "ttl='5': expected a number of seconds"),
     ("await c.map('m').set('k', 1, timeout='5')", "timeout='5': expected a number of seconds"),
     ("await c.map('m').set('k', 1, fence=5)", "fence=5: give the grant itself"),
-    ("await c.map('m').set('k', {1})", "for others, ask for it with type= or codec="),
+    ("await c.map('m').set('k', {1})", "to store other types, pass type= or codec="),
     ("await c.client.resource('m', 'map').command(5)", "called by its name, a text, not by 5"),
     ("await c.client.resource('m', 'map').query(b'get', 'k')", "not by b'get'"),
     (

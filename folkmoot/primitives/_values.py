@@ -129,10 +129,10 @@ class Values(Generic[V]):
         try:
             data = self._encode(value)
         except Exception as error:
-            what = f"codec {self.name} cannot write this {type(value).__name__}: {error}"
+            what = f"codec {self.name} cannot encode this {type(value).__name__}: {error}"
             others = ""
             if self.name in ("msgpack", "json"):
-                others = "; for others, ask for it with type= or codec="
+                others = "; to store other types, pass type= or codec="
             raise UsageError(f"{self._at(key)}: {what}{others}") from error
         if type(data) is not bytes:
             made = type(data).__name__
@@ -157,7 +157,7 @@ class Values(Generic[V]):
         try:
             return cast("V", self._decode(data))
         except Exception as error:
-            what = f"{len(data)} bytes are no value of codec {self.name}"
+            what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
             raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
 
     def decode_among(self, key: str, data: bytes) -> V:

@@ -1674,8 +1674,8 @@ class Barrier(Proxy[_barrier.Barrier]):
     def wait(self, *, timeout: Duration | None = None) -> int:
         """Wait until all parties have arrived.
 
-        A party that is interrupted by Ctrl-C, times out or loses its session no longer counts. The
-        others keep waiting.
+        A party that is cancelled, times out or loses its session no longer counts. The others keep
+        waiting.
 
         Args:
             timeout: Seconds to wait. `None` means no limit.
@@ -3940,8 +3940,9 @@ class Cluster(ClusterBase):
     ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
-        Calls run one at a time across all processes. If the lock is lost, the grant's `lost` event
-        is set. To run a job only once per occurrence, use `schedule()`.
+        Calls run one at a time across all processes. If the lock is lost, the call raises
+        `LockLost`. A coroutine is cancelled first; a blocking function cannot be. To run a job only
+        once per occurrence, use `schedule()`.
 
         Args:
             name: The lock's name.

@@ -1,5 +1,6 @@
 """The generated API reference covers every public name."""
 
+import inspect
 import re
 from importlib import import_module
 from pathlib import Path
@@ -41,3 +42,25 @@ def test_every_integration_is_documented():
     modules = (Path(folkmoot.__file__).parent / "integrations").glob("[a-z]*")
     expected = {f"folkmoot.integrations.{path.stem}" for path in modules}
     assert set(names_on("reference/integrations.md")) == expected
+
+
+def documented_functions():
+    for module, name, value in reference.entries():
+        if inspect.isfunction(value):
+            yield f"{module}.{name}", value
+        elif isinstance(value, type):
+            members = dir(value) if reference.shows_inherited(value) else vars(value)
+            for member in set(members) - reference.hidden_members(value):
+                function = getattr(value, member, None)
+                if inspect.isfunction(function) and not member.startswith(("_", "folkmoot_")):
+                    yield f"{module}.{name}.{member}", function
+
+
+def test_docstrings_list_exactly_the_parameters():
+    wrong = set()
+    for name, function in documented_functions():
+        section = (inspect.getdoc(function) or "").partition("Args:\n")[2].partition("\n\n")[0]
+        listed = set(re.findall(r"^    \**(\w+): ", section, re.MULTILINE))
+        if listed != inspect.signature(function).parameters.keys() - {"self"}:
+            wrong.add(name)
+    assert sorted(wrong) == [], "fix their Args, or add them to INTERNAL in website/reference.py"

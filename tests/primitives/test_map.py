@@ -224,7 +224,7 @@ async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
         await m.set("é" * 5, 1)
         with pytest.raises(TooLarge, match="map 'm', key 'k': a value of 103 bytes; 100 are"):
             await m.set("k", "x" * 101)
-        with pytest.raises(UsageError, match=r"map 'm', key 'k': codec .* cannot write this set"):
+        with pytest.raises(UsageError, match=r"map 'm', key 'k': codec .* cannot encode this set"):
             await m.set("k", {1})
         with pytest.raises(UsageError, match="key 5 is of type int: keys are str"):
             await m.set(5, 1)  # type: ignore[arg-type]
@@ -246,7 +246,7 @@ async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
 async def test_a_value_that_the_codec_does_not_know_is_said_to_be_so() -> None:
     async with live() as it:
         await it.map(codec="bytes").set("k", b"\xc1")
-        with pytest.raises(DecodeError, match="map 'm', key 'k': 1 bytes are no value of codec"):
+        with pytest.raises(DecodeError, match="map 'm', key 'k': 1 bytes cannot be decoded with"):
             await it.map().get("k")
         users = it.map(type=User)
         await it.map().set("k", {"name": 5})
@@ -285,8 +285,9 @@ async def test_a_value_that_cannot_be_decoded_hides_none_of_the_others() -> None
             bob: Any = found["bob"]
             assert isinstance(bob, Undecodable)
             assert (bob.key, bob.data) == ("bob", b"\xc1")
-            assert "map 'm', key 'bob': 1 bytes are no value of codec msgpack of User" in bob.error
-            with pytest.raises(AttributeError, match="key 'bob': 1 bytes are no value"):
+            expected = "map 'm', key 'bob': 1 bytes cannot be decoded with codec msgpack of User"
+            assert expected in bob.error
+            with pytest.raises(AttributeError, match="key 'bob': 1 bytes cannot be decoded"):
                 _ = bob.name
             assert copy.deepcopy(bob) == bob
 

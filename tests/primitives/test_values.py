@@ -315,7 +315,7 @@ def test_programs_of_two_versions_share_a_map() -> None:
 def test_what_cannot_be_stored_is_refused_with_key_and_type(
     kind: Any, value: Any, why: str
 ) -> None:
-    place = f"^map 'm', key 'k': codec .* cannot write this {type(value).__name__}: .*"
+    place = f"^map 'm', key 'k': codec .* cannot encode this {type(value).__name__}: .*"
     with pytest.raises(UsageError, match=place + why):
         values(kind).encode("k", value)
 
@@ -362,7 +362,7 @@ def test_what_would_not_come_back_is_refused(kind: Any, value: Any, codec: str) 
     with pytest.raises(UsageError, match="part"):
         values(job, codec).encode("k", job(value))
     if kind is not Any or codec == "json":
-        with pytest.raises(UsageError, match="cannot write"):
+        with pytest.raises(UsageError, match="cannot encode"):
             values(kind, codec).encode("k", value)
 
 
@@ -458,9 +458,9 @@ def test_a_codec_of_ones_own() -> None:
     codec = values(codec=Upper())
     assert codec.name == "Upper"
     assert codec.decode("k", codec.encode("k", "x")) == "X"
-    with pytest.raises(UsageError, match=r"codec Upper cannot write this int: .*upper"):
+    with pytest.raises(UsageError, match=r"codec Upper cannot encode this int: .*upper"):
         codec.encode("k", 5)
-    with pytest.raises(DecodeError, match="1 bytes are no value of codec Upper: 'ascii' codec"):
+    with pytest.raises(DecodeError, match="1 bytes cannot be decoded with codec Upper: 'ascii'"):
         codec.decode("k", b"\xff")
 
     class Text(Upper):

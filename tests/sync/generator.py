@@ -145,18 +145,6 @@ WORDS = [
     (r"async (with|for)\b", r"\1"),
     (r"await (cluster|\w+\.)", r"\1"),
     (r"folkmoot\.open", "folkmoot.sync.open"),
-    (r"body is\s+cancelled", "body is told (see `held.lost`)"),
-    (r"the call is cancelled", "the call is told (see `term.lost`)"),
-    (r"is cancelled when that is lost", "is told when that is lost (see `docs/threads.md`)"),
-    (r"that is\s+cancelled", "that is interrupted by Ctrl-C"),
-    (r"Its task gets", "Its thread gets"),
-    (r"Cancelled, or", "Interrupted by Ctrl-C, or"),
-    (r"Cancelled,", "Interrupted by Ctrl-C,"),
-    (r"this task", "this thread"),
-    (r"no task of", "no thread of"),
-    (r"Tasks of one client", "Threads of one process"),
-    (r"any number of tasks", "any number of threads"),
-    (r"(several|one) tasks? (of one client|at a time)", r"\1 thread \2"),
 ]
 """What is different for threads in the docstrings: patterns, and what stands there instead."""
 
