@@ -8,7 +8,9 @@ import pytest
 import folkmoot
 from folkmoot import kit
 from folkmoot.cli.processes import free_ports
+from folkmoot.core.batch import Group, Kind
 from folkmoot.core.state import machine
+from tests.core.scratch import Log, named
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
@@ -82,6 +84,13 @@ async def test_level_1_replays_as_written_and_is_raised_before_the_first_command
     async with folkmoot.open(tmp_path, machines=[Announcer]) as cluster:
         await cluster.resource(Announcer, "new").command("say", "deleted")
         assert [one.name for one in await cluster.resources() if one.broken] == ["old"]
+
+
+async def test_entry_of_the_first_release_may_publish_any_kind():
+    log = Log(folkmoot.LimitsConfig(), machine.Registry.of([Announcer]))
+    log.batch(Group(Kind.INITIALIZE, 1, b""))  # as a leader of 0.1.0 wrote it
+    log.client().do(named("a", Announcer.type_name), "say", "deleted")
+    assert log.mux.directory.named("a").fault is None
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ from folkmoot.core.raft import Configuration
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.testing import check_machine
 from folkmoot.testing.virtual_time import run
 
 HOOKS = (
@@ -28,6 +29,7 @@ class Tally(folkmoot.Machine):
 
     @folkmoot.command
     def add(self, context, n: int):
+        context.accept()
         self.total += n
         return self.total
 
@@ -74,6 +76,7 @@ def test_attributes_and_helpers_are_not_hooks():
 
     assert Old.settings == ("a", "b")
     assert add("memory://", Old, delete=True) == 7
+    check_machine(Old, lambda *_: [("add", [1])], steps=200)
 
 
 def test_action_that_is_no_right_is_ignored_with_a_warning(caplog):
@@ -116,6 +119,11 @@ def test_machine_cannot_take_over_an_existing_primitive(tmp_path):
     assert asyncio.run(put()) == 2
     with pytest.raises(folkmoot.UsageError, match="both 'lock'"):
         add("memory://", type("Old", (Tally,), {"type_name": "lock"}))
+
+
+def test_replaced_primitive_is_refused():
+    with pytest.raises(folkmoot.UsageError, match="built-in queue is unavailable"):
+        folkmoot.open("memory://", machines=[OwnQueue]).queue("q")
 
 
 def test_no_level_is_raised_while_members_disagree_about_a_name():

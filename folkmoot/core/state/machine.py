@@ -767,7 +767,8 @@ def declares(kind: type[Machine], flag: str) -> bool:
 
 def _default_action(kind: type[Machine]) -> str:
     """Return the nearest `action` among a class and its bases that names a right."""
-    return next(one for base in kind.__mro__ if (one := vars(base).get("action", "")) in ACTIONS)
+    declared: list[str] = [vars(base).get("action", "") for base in kind.__mro__]
+    return next(one for one in declared if one in ACTIONS)
 
 
 def _may_replace(kind: type[Machine], other: type[Machine]) -> bool:

@@ -18,6 +18,7 @@ from folkmoot.core.client_frames import (
 )
 from folkmoot.core.config import LimitsConfig, NodeConfig
 from folkmoot.core.errors import BadCommand
+from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL
 from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.gatekeeper import Gatekeeper
@@ -43,6 +44,7 @@ class FakeReplica:
     node_id: int = 1
     short: Shortage | None = None
     is_drained: bool = False
+    levels: Any = attrs.field(factory=lambda: {PROGRAM: PROGRAM_LEVEL})
     member_types: MemberTypes = attrs.field(factory=MemberTypes)
     upkeep: Any = attrs.field(factory=lambda: SimpleNamespace(look=lambda: None))
     snapshots: Any = attrs.field(
