@@ -15,7 +15,7 @@ import click
 
 from folkmoot.cli.argument_types import NAME, SECONDS, Number
 from folkmoot.cli.options import URL_VARIABLE, GuardCommand, Options
-from folkmoot.core.errors import PASSING, LeadershipLost, SessionExpired
+from folkmoot.core.errors import FolkmootError, LeadershipLost
 
 if TYPE_CHECKING:
     from folkmoot.cli.running import Signals
@@ -29,7 +29,6 @@ GRACE_SHARE_MAX = 0.4
 """The grace may take no more of the session's timeout than this."""
 CONNECT_S = 2.0
 """So long a server may take to answer, even where --timeout is less: 0 asks whether it is free."""
-RETRY_S = 1.0
 
 _seconds = SECONDS
 command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
@@ -200,32 +199,28 @@ def elect(
     times = Times(session_timeout, grace, stop_timeout)
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        from folkmoot.cli.retries import ReportingRetry
+
+        retry = ReportingRetry(cluster, options)
         while True:
             try:
                 async with cluster.election(name).lead(value=value, timeout=wait) as term:
+                    retry.succeeded()
                     return await run({"FOLKMOOT_ELECTION": name, "FOLKMOOT_TOKEN": str(term.token)})
             except LeadershipLost as lost:
                 if once or signals.told_to_end:
                     raise
                 options.notice(f"{lost}; the command will restart after re-election")
-            except PASSING as error:  # while it waited
+            except FolkmootError as error:
                 if wait is not None:
                     raise
-                await wait_again(options, error)
+                await retry.after(error)
 
     return run_under(options, command, times, guarded, wait)
 
 
 Run = Callable[[dict[str, str]], Awaitable[int]]
 """Runs the command, with these variables in its environment, to its end."""
-
-
-async def wait_again(options: Options, error: Exception) -> None:
-    """Tell of an error that passes, and pause."""
-    import anyio
-
-    options.notice(f"{error}; waiting again")
-    await anyio.sleep(RETRY_S)
 
 
 def _while_held(
@@ -237,14 +232,17 @@ def _while_held(
     """Return what runs a command under what `hold` returns; lost while it waits, it waits again."""
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        from folkmoot.cli.retries import ReportingRetry
+
+        retry = ReportingRetry(cluster, options, is_established=False)
         while True:
             try:
                 async with hold(cluster) as held:
                     return await run({**variables, "FOLKMOOT_TOKEN": str(held.token)})
-            except SessionExpired as error:  # while it waited
+            except FolkmootError as error:
                 if wait is not None:
                     raise
-                options.notice(f"{error}; waiting again")
+                await retry.after(error)
 
     return guarded
 

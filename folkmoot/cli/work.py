@@ -23,15 +23,13 @@ from folkmoot.cli.lock_and_elect import (
     session_option,
     stop_option,
     timeout_option,
-    wait_again,
 )
 from folkmoot.cli.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
 from folkmoot.cli.resources import tell_if_absent
 from folkmoot.core.errors import (
-    PASSING,
+    FolkmootError,
     OperationTimeout,
     PermissionDenied,
-    SessionExpired,
     TaskLost,
     TaskTimeout,
     UsageError,
@@ -184,7 +182,7 @@ def work(
         code = int(ExitCode.OK)
         while not signals.told_to_end:
             try:
-                task = await _next_task(items, options, wait)
+                task = await _next_task(cluster, items, options, wait)
             except TaskTimeout:
                 if once:
                     raise
@@ -215,7 +213,9 @@ def work(
 
 async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> None:
     """Refuse to begin where items would be misread, as far as those that wait show it."""
-    with suppress(*PASSING, OperationTimeout):
+    from folkmoot.core.session.retry import TRANSIENT_ERRORS
+
+    with suppress(*TRANSIENT_ERRORS):
         found = (await _values_of(cluster, options, name, None)).codec
         if found != "msgpack":
             raise UsageError(
@@ -224,18 +224,24 @@ async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> No
             )
 
 
-async def _next_task(items: Queue[bytes], options: Options, wait: float | None) -> Task[bytes]:
+async def _next_task(
+    cluster: Cluster, items: Queue[bytes], options: Options, wait: float | None
+) -> Task[bytes]:
     """Wait for an item. TaskTimeout says that the cluster has none, not that it is out of reach."""
+    from folkmoot.cli.retries import ReportingRetry
+    from folkmoot.core.session.retry import is_retried
+
+    retry = ReportingRetry(cluster, options)
     while True:
         try:
             if wait != 0:
                 with suppress(TaskTimeout):
                     return await items.obtain(timeout=wait)
             return await items.obtain(timeout=0)  # a question: without an answer, Unavailable
-        except PASSING as error:
-            if wait is not None and not isinstance(error, SessionExpired):
-                raise
-            await wait_again(options, error)
+        except FolkmootError as error:
+            if wait is not None and not is_retried(error, is_established=False):
+                raise  # with --timeout, only a lost session restarts the wait
+            await retry.after(error)
 
 
 async def _run_for(
