@@ -1,8 +1,8 @@
 """RateLimiter: so many per second, or per hour, in all processes together.
 
 WHAT IT PROMISES. Within any time no more pass than the rate gives for it, and the burst. Time is
-log time, which stands still while there is no leader. Tasks of a process that stood still pass
-late, and then together.
+log time, which stands still while there is no leader. A waiter that wakes too late, as after an
+event loop stall, reserves again: otherwise all overdue waiters would pass together.
 
 The machine behind it is in `rate_limiter_machine.py`.
 """
@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Unpack
 
-import anyio
+import anyio.lowlevel
 from anyio import get_cancelled_exc_class
 
+from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
     OperationTimeout,
@@ -22,6 +23,7 @@ from folkmoot.core.errors import (
     UsageError,
     WouldBlock,
 )
+from folkmoot.core.loop_clock import loop_clock
 from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions
@@ -30,6 +32,9 @@ from folkmoot.primitives.rate_limiter_machine import RateLimiterMachine
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
+
+LATENESS_S = 0.1
+"""A waiter may always wake this late and keep its reservation, however high the rate."""
 
 
 class _Acquiring(Call[Any]):
@@ -91,7 +96,8 @@ class RateLimiter(Proxy):
     async def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
         """Reserve permits and wait until they are available.
 
-        Cancelling the call refunds the permits, unless a later request is queued behind it.
+        Cancelling the call refunds the permits, unless a later request is queued behind it. A
+        waiter that misses its turn because the process stalled reserves again, within `timeout`.
 
         Args:
             count: Number of permits.
@@ -136,22 +142,43 @@ class RateLimiter(Proxy):
 
     async def _acquire(self, count: int, timeout: Duration | None) -> float:
         """Take permits and wait for them; return 0, or in how many seconds they would be free."""
+        deadline = Deadline(timeout)
         most_ms = None if timeout is None else round(seconds(timeout) * 1000)
         if most_ms == 0:
             timeout = self._client.config.connect_timeout_s  # it does ask the cluster
-        call = _Acquiring(self._resource, integer(count, "count", 1), most_ms)
-        self._client.issue(call)
-        try:
-            await call.waiter.wait() if timeout is None else await call.wait(timeout)
-            answer = await call.wait()
-            if type(answer) is int:
-                return answer / 1000
-            sleep = self._client.sleep if answer[0] else anyio.sleep
-            await sleep(answer[0] / 1000)
-        except get_cancelled_exc_class():
+        tolerance_s = max(LATENESS_S, integer(count, "count", 1) * self._interval_s())
+        while True:
+            call = _Acquiring(self._resource, count, most_ms)
+            self._client.issue(call)
+            try:
+                await call.waiter.wait() if timeout is None else await call.wait(timeout)
+                answer = await call.wait()
+                if type(answer) is int:
+                    return answer / 1000
+                if await self._sleep(answer[0] / 1000) <= tolerance_s:
+                    return 0.0
+            except get_cancelled_exc_class():
+                call.leave()
+                raise
             call.leave()
-            raise
-        return 0.0
+            tolerance_s *= 2  # an event loop that always lags must not starve its waiters
+            if (remaining_s := deadline.seconds()) is not None:
+                most_ms, timeout = round(remaining_s * 1000), max(remaining_s, LAST_ANSWER_S)
+
+    def _interval_s(self) -> float:
+        """Return the time between permits, according to this client's settings."""
+        config = self._resource.target.config
+        return float(config.get("per_ms", 0) / 1000 / config.get("rate", 1))
+
+    async def _sleep(self, wait_s: float) -> float:
+        """Wait for a reservation, and return how many seconds late the task woke."""
+        if not wait_s:
+            await anyio.lowlevel.checkpoint()
+            return 0.0
+        now = loop_clock()
+        due = now() + wait_s
+        await self._client.sleep(wait_s)
+        return now() - due
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return `{"available": n}`, the number of permits available now.
