@@ -7,6 +7,8 @@ begins when the transaction ends, up to its command, and goes on with the answer
     2. the body has ended: each method runs up to where it waits, and its command is collected
     3. all commands leave in one frame, and their answers come
     4. each method goes on, decodes its answer, and returns: that is its outcome's value
+
+Steps 2 to 4 repeat if a comparison failed only on its encoding (`primitives/_comparisons.py`).
 """
 
 from __future__ import annotations
@@ -18,12 +20,14 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
 
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import REQUIRE
 from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
+from folkmoot.primitives._comparisons import Comparisons
 from folkmoot.primitives._guarded_grant import Grant, release_together
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives.topic import Consumer, Delivery
@@ -190,10 +194,31 @@ class Transaction:
 
     async def _commit(self) -> None:
         """Send all, and wait. Raises what the operation raises that was refused."""
+        deadline, comparisons = Deadline(self._timeout), Comparisons()
+        calls, refused = await self._attempt(comparisons, self._timeout)
+        while refused is not None and await comparisons.revise(calls, refused, deadline):
+            for outcome, *_ in self._steps:
+                outcome._found = outcome._error = None  # noqa: SLF001 - of this module
+            calls, refused = await self._attempt(comparisons, deadline.seconds())
+        if refused is not None:
+            outcome = self._steps[refused][0]
+            error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
+            error.add_note(f"raised by {outcome!r}; the transaction was not applied")
+            raise error
+        for call in calls:
+            if type(call.error) is ResourceBroken:
+                call.error.add_note("all that this transaction had changed before is broken, too")
+                raise call.error
+
+    async def _attempt(
+        self, comparisons: Comparisons, timeout: Duration | None
+    ) -> tuple[list[Call[Any]], int | None]:
+        """Send the operations once. Return their commands and the position of a rejected one."""
         begun: _Begun = []
         try:
-            with Together(self._client, _Later) as together:
+            with Together(self._client, _Later) as together, comparisons:
                 for outcome, operation, args, options in self._steps:
+                    comparisons.position = len(begun)
                     rest = operation(*args, **options)
                     if type(rest) is not types.CoroutineType:
                         raise UsageError(
@@ -210,21 +235,13 @@ class Transaction:
                         raise UsageError(
                             f"{outcome!r} is not a single command: call it outside the transaction"
                         )
-            refused = await together.refused(self._timeout)
+            refused = await together.refused(timeout)
             await _finish(begun)  # also those that were not done: a grant is held again then
         except BaseException:
             for _, rest in begun:
                 rest.close()
             raise
-        if refused is not None:
-            outcome = begun[refused][0]
-            error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
-            error.add_note(f"raised by {outcome!r}; the transaction was not applied")
-            raise error
-        for call in together.calls:
-            if type(call.error) is ResourceBroken:
-                call.error.add_note("all that this transaction had changed before is broken, too")
-                raise call.error
+        return together.calls, refused
 
 
 def _as_it_is_now(argument: Any) -> object:

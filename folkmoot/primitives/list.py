@@ -18,6 +18,7 @@ import attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.types import integer
 from folkmoot.core.usage_hints import instead
+from folkmoot.primitives._comparisons import expected_bytes
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
@@ -182,8 +183,6 @@ class List(Proxy, Generic[V]):
     async def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove the occurrence of a value that `index()` finds.
 
-        In a transaction, only a value with identical encoded bytes matches.
-
         Args:
             value: The value.
             **options: Write options: `fence` and `timeout`.
@@ -192,6 +191,7 @@ class List(Proxy, Generic[V]):
             Whether a value was removed.
         """
         data, left = self._values.encode("", value), Deadline(options.get("timeout"))
+        data = expected_bytes(self._values, data, self._read_stored)
         while not await self._write(ListMachine.remove, data, **options):
             found = await self._find_other_form(data, timeout=left.seconds())
             if found is None:
@@ -250,13 +250,17 @@ class List(Proxy, Generic[V]):
         found = await self._find_other_form(data, **options)
         return None if found is None else found[0]
 
+    async def _read_stored(self, **options: Unpack[ReadOptions]) -> list[bytes]:
+        (stored, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
+        return stored
+
     async def _find_other_form(
         self, data: bytes, **options: Unpack[ReadOptions]
     ) -> tuple[int, bytes] | None:
         """Return the position and the bytes of the first value that is equal to that of `data`."""
         if not self._values.has_other_forms(data):
             return None
-        (stored, _), _ = await self._read(ListMachine.slice, 0, sys.maxsize, **options)
+        stored = await self._read_stored(**options)
         essence, wanted = self._values.essence, self._values.essence(data)
         return next(((at, one) for at, one in enumerate(stored) if essence(one) == wanted), None)
 

@@ -35,6 +35,7 @@ from folkmoot.core.client.resource import Operation
 from folkmoot.core.errors import ConditionFailed, FolkmootError, TooLarge, UsageError, partly_done
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
+from folkmoot.primitives._comparisons import expected_bytes
 from folkmoot.primitives._modify_turns import back_off, turn
 from folkmoot.primitives._options import (
     Fence,
@@ -249,9 +250,6 @@ class Map(Proxy, Generic[V]):
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
 
-        In a transaction, `if_value` is compared by its encoded bytes, which can differ for equal
-        dicts or objects. Prefer `set(if_version=...)` there.
-
         Args:
             key: The key.
             value: The new value.
@@ -265,14 +263,20 @@ class Map(Proxy, Generic[V]):
         data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl)
         if if_value is _UNSET:
             return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
-        wanted, left = self._values.encode(key, if_value), Deadline(options.get("timeout"))
+
+        async def read(timeout: float | None) -> list[bytes]:
+            stored, _ = await self._read(MapMachine.get, key, timeout=timeout)
+            return [] if stored is None else [stored]
+
+        wanted = expected_bytes(self._values, self._values.encode(key, if_value), read)
+        left = Deadline(options.get("timeout"))
         revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
         while revision is None and self._values.has_other_forms(wanted):
-            stored, _ = await self._read(MapMachine.get, key, timeout=left.seconds())
-            if stored is None or self._values.essence(stored) != self._values.essence(wanted):
+            stored = await read(left.seconds())
+            if not stored or self._values.essence(stored[0]) != self._values.essence(wanted):
                 break
             options["timeout"] = left.seconds()
-            revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored, **options)
+            revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored[0], **options)
         return revision
 
     async def set_many(

@@ -234,9 +234,6 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
 
-        In a transaction, `if_value` is compared by its encoded bytes, which can differ for equal
-        dicts or objects. Prefer `set(if_version=...)` there.
-
         Args:
             key: The key.
             value: The new value.
@@ -2069,8 +2066,6 @@ class List(Proxy[_list.List[V]], Generic[V]):
     def remove(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove the occurrence of a value that `index()` finds.
 
-        In a transaction, only a value with identical encoded bytes matches.
-
         Args:
             value: The value.
             **options: Write options: `fence` and `timeout`.
@@ -2523,7 +2518,8 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
         """Reserve permits and wait until they are available.
 
-        Interrupting the call refunds the permits, unless a later request is queued behind it.
+        Interrupting the call refunds the permits, unless a later request is queued behind it. A
+        waiter that misses its turn because the process stalled reserves again, within `timeout`.
 
         Args:
             count: Number of permits.
