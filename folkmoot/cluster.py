@@ -738,8 +738,8 @@ class Cluster:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
         Calls run one at a time across all processes. If the lock is lost, the call raises
-        `LockLost`. A coroutine is cancelled first; a blocking function cannot be. To run a job only
-        once per occurrence, use `schedule()`.
+        `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
+        only once per occurrence, use `schedule()`.
 
         Args:
             name: The lock's name.

@@ -1671,8 +1671,8 @@ class Barrier(Proxy[_barrier.Barrier]):
     def wait(self, *, timeout: Duration | None = None) -> int:
         """Wait until all parties have arrived.
 
-        A party that is cancelled, times out or loses its session no longer counts. The others keep
-        waiting.
+        A party that is interrupted, times out or loses its session no longer counts. The others
+        keep waiting.
 
         Args:
             timeout: Seconds to wait. `None` means no limit.
@@ -3937,8 +3937,8 @@ class Cluster(ClusterBase):
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
         Calls run one at a time across all processes. If the lock is lost, the call raises
-        `LockLost`. A coroutine is cancelled first; a blocking function cannot be. To run a job only
-        once per occurrence, use `schedule()`.
+        `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
+        only once per occurrence, use `schedule()`.
 
         Args:
             name: The lock's name.

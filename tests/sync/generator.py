@@ -139,7 +139,7 @@ WORDS = [
     (r"\b([Aa])n(\s+)(?:(`)async |async\s+(?=context|iterator))", r"\1\2\3"),
     (r"the\s+(block|function)\s+is\s+cancelled", "the grant's `lost` event is set"),
     (r"Cancelling(\s+the\s+call)", r"Interrupting\1"),
-    (r"is\s+cancelled(\s+or\s+times)", r"is interrupted\1"),
+    (r"is\s+cancelled((?:,|\s+or)\s+times)", r"is interrupted\1"),
     (r"\b(calling|affected|waiting|Each|A|a)(\s+)task\b", r"\1\2thread"),
     (r"\bTasks\b", "Threads"),
     (r"async (with|for)\b", r"\1"),

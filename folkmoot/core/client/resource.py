@@ -571,18 +571,12 @@ class ResourceHandle:
         *args: object,
         is_needed: Callable[[], bool] = lambda: True,
     ) -> Call[Any]:
-        """Issue a cleanup command and retry it until it is applied or the session ends.
-
-        It keeps its position among the session's commands, even under overload.
+        """An older name for `undo()`.
 
         Args:
-            operation: The machine's method.
-            *args: The operation's arguments, as plain data.
-            is_needed: Decides whether to reissue the command if the resource was deleted and
-                recreated.
-
-        Returns:
-            A `Call`, which you need not wait for.
+            operation: A command method of the state machine.
+            *args: Its arguments.
+            is_needed: Ignored, because the command is never repeated out of order.
         """
         return self.undo(operation, *args)
 
