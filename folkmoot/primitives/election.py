@@ -277,7 +277,7 @@ class Election(Proxy, Generic[V]):
         Raises:
             ElectionTimeout: The timeout expired. The candidate is withdrawn.
             LeadershipLost: The candidate was evicted or resigned while waiting.
-            UsageError: The calling task is already the leader or a candidate.
+            UsageError: The call is inside a block that leads this election.
             Unavailable: `timeout` is 0 and no server responded.
             SessionExpired: The session expired while waiting. Nothing is held.
         """

@@ -30,8 +30,8 @@ class ReadWriteLock(Shared):
     """A fair distributed lock for many readers or one writer.
 
     Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
-    cannot starve a writer. The lock is not reentrant and cannot be upgraded: a task that requests
-    it while holding it gets `UsageError`.
+    cannot starve a writer. The lock is not reentrant and cannot be upgraded: requesting it
+    inside its own block raises `UsageError`.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)

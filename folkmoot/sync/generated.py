@@ -796,8 +796,8 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
     """A fair distributed lock for many readers or one writer.
 
     Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
-    cannot starve a writer. The lock is not reentrant and cannot be upgraded: a thread that requests
-    it while holding it gets `UsageError`.
+    cannot starve a writer. The lock is not reentrant and cannot be upgraded: requesting it
+    inside its own block raises `UsageError`.
     """
 
     def read(
@@ -1258,7 +1258,7 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
         Raises:
             ElectionTimeout: The timeout expired. The candidate is withdrawn.
             LeadershipLost: The candidate was evicted or resigned while waiting.
-            UsageError: The calling thread is already the leader or a candidate.
+            UsageError: The call is inside a block that leads this election.
             Unavailable: `timeout` is 0 and no server responded.
             SessionExpired: The session expired while waiting. Nothing is held.
         """

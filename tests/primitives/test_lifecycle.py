@@ -118,6 +118,7 @@ async def assert_nothing_left(cluster, other):
         assert not await owned(other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mishap", ERRORS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_nothing_is_left_at_any_moment(kind, mishap):
