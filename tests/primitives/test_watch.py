@@ -168,8 +168,7 @@ async def test_what_came_before_the_end_is_read_before_it() -> None:
         for _ in range(2):
             with pytest.raises(ResourceDeleted):
                 await anext(changes)
-    # A first `subscribe` goes by name, and may have made the resource anew.
-    assert world.resource.issued[-1] == "unsubscribe"
+    assert world.resource.issued == ["subscribe"], "the subscription ended with the resource"
 
 
 async def test_a_closed_client_ends_a_watch_that_waits() -> None:
