@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from abc import ABCMeta
 from collections.abc import Iterator
 from unittest import mock
 
@@ -15,7 +16,7 @@ def watched_nonces() -> Iterator[set[tuple[bytes, bytes]]]:
     seen: set[tuple[bytes, bytes]] = set()
     real = aead.AESGCM
 
-    class Watched:
+    class Watched(metaclass=ABCMeta):  # noqa: B024 - only for `register`
         def __init__(self, key: bytes) -> None:
             assert len(key) == 32
             self.key, self.aes = key, real(key)
@@ -26,5 +27,6 @@ def watched_nonces() -> Iterator[set[tuple[bytes, bytes]]]:
             seen.add((self.key, nonce))
             return self.aes.encrypt(nonce, data, associated)
 
+    Watched.register(real)  # cryptography 42 checks `isinstance(cipher, aead.AESGCM)`
     with mock.patch.object(aead, "AESGCM", Watched):
         yield seen
