@@ -17,7 +17,7 @@ import folkmoot
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
-    async with folkmoot.open() as app.state.cluster:
+    async with folkmoot.open(require_url=True) as app.state.cluster:
         yield
 
 

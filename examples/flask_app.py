@@ -16,7 +16,7 @@ import folkmoot
 import folkmoot.sync
 
 app = Flask(__name__)
-cluster = folkmoot.sync.open()
+cluster = folkmoot.sync.open(require_url=True)
 receipts = cluster.map("receipts")
 
 

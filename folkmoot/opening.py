@@ -18,7 +18,7 @@ from folkmoot.core import loggers
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.usage_hints import explained
+from folkmoot.core.usage_hints import explained, warn
 from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, configured_url, is_ambiguous, place_of
 
 logger = loggers.general
@@ -32,6 +32,7 @@ def open(
     name: str = "",
     tls: str | os.PathLike[str] = "",
     token: str = "",
+    require_url: bool = False,
 ) -> Cluster:
     """Create a cluster client. No I/O happens until you enter it with `async with`.
 
@@ -40,7 +41,7 @@ def open(
             `folkmoots://` requires TLS. `memory://` embeds an in-memory server. A directory, such
             as `"./data"`, embeds a durable server; a bare name such as `"data"` logs a warning if
             the directory is new. The default is `FOLKMOOT_URL`; if that is unset, an in-memory
-            server is used and a warning is logged.
+            server is used, with a `RuntimeWarning`.
         machines: Custom state machines for an embedded server. Remote servers get theirs from
             `Node(machines=...)` or `folkmoot server --machine`.
         config: Client settings. By default they come from the `FOLKMOOT_CLIENT_*` variables.
@@ -50,6 +51,7 @@ def open(
             `FOLKMOOT_TLS_DIRECTORY`.
         token: A `CLUSTER:SECRET` token to use instead of a client certificate; `tls` then needs
             only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`.
+        require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
 
     Returns:
         The cluster, not yet started.
@@ -67,6 +69,10 @@ def open(
     if url is None:
         url = configured_url(os.environ.get(URL_VARIABLE), URL_VARIABLE)
     if url is None:
+        if require_url:
+            raise UsageError(
+                f"a cluster URL is required: pass one, or set {URL_VARIABLE}=folkmoot://HOST:PORT"
+            )
         _warn_of_memory()
         url = MEMORY
     if config is None:
@@ -105,10 +111,10 @@ def _config_of_environment() -> ClientConfig:
 @cache
 def _warn_of_memory() -> None:
     """Say, once per process, that the program was not told where the cluster is."""
-    logger.warning(
-        "folkmoot.open() was called without a URL and %s is not set: using a private in-memory "
-        "cluster, whose locks do not exclude other processes. Set %s (the CLI defaults to "
-        "127.0.0.1:7400), or call open(%r) if this is intended",
-        *(URL_VARIABLE, URL_VARIABLE, MEMORY),
-        extra={"folkmoot_event": "memory"},
+    text = (
+        f"{URL_VARIABLE} is not set and open() has no URL, so this cluster is in memory and its "
+        f"locks exclude no other process. Set {URL_VARIABLE}, or pass {MEMORY!r} if that is "
+        "intended"
     )
+    logger.warning(text, extra={"folkmoot_event": "memory"})
+    warn(text, RuntimeWarning)  # the log level may hide the record

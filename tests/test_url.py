@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import folkmoot
+import folkmoot.sync
 from folkmoot import opening
 from folkmoot.url import addresses_of, configured_url
 
@@ -154,3 +155,14 @@ def test_without_a_config_the_environment_says_it(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("FOLKMOOT_CLIENT_SESION_TIMEOUT_S", "15")
     with pytest.raises(folkmoot.ConfigError, match="did you mean FOLKMOOT_CLIENT_SESSION_TIMEOUT"):
         folkmoot.open("memory://")
+
+
+@pytest.mark.parametrize("api", [folkmoot, folkmoot.sync])
+def test_a_missing_url_warns_or_raises(api, monkeypatch):
+    with pytest.warns(RuntimeWarning, match="FOLKMOOT_URL is not set") as caught:
+        api.open()
+    assert caught[0].filename == __file__
+    with pytest.raises(folkmoot.UsageError, match="URL is required"):
+        api.open(require_url=True)
+    monkeypatch.setenv("FOLKMOOT_URL", "memory://")
+    assert "in memory" in repr(api.open(require_url=True))

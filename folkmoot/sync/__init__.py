@@ -57,6 +57,7 @@ def open(
     name: str = "",
     tls: str | os.PathLike[str] = "",
     token: str = "",
+    require_url: bool = False,
 ) -> Cluster:
     """Create a blocking cluster client that all threads can share.
 
@@ -71,6 +72,7 @@ def open(
         name: The client name that others see in holder and waiter lists.
         tls: The directory with the client's certificates.
         token: A `CLUSTER:SECRET` token to use instead of a client certificate.
+        require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
 
     Returns:
         The cluster, not yet started.
@@ -80,7 +82,15 @@ def open(
         ConfigError: An environment variable or the token is invalid.
     """
     return Cluster(
-        _opening.open(url, machines=machines, config=config, name=name, tls=tls, token=token)
+        _opening.open(
+            url,
+            machines=machines,
+            config=config,
+            name=name,
+            tls=tls,
+            token=token,
+            require_url=require_url,
+        )
     )
 
 

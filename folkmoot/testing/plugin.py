@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from folkmoot.testing.servers import Servers
 
 _URL_OF_SHELL = pytest.StashKey[str]()
+_NO_URL_WARNING = "FOLKMOOT_URL is not set"
 SEEDS = 20
 """A simulated test runs under so many schedules, if its marker says nothing else."""
 
@@ -55,6 +56,9 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     """Leave the cluster alone that the shell's FOLKMOOT_URL names, as `folkmoot up` has it set."""
     early_config.stash[_URL_OF_SHELL] = os.environ.pop("FOLKMOOT_URL", "")
+    # The variable is unset on purpose. The first filter covers conftest files, the second tests.
+    warnings.filterwarnings("ignore", _NO_URL_WARNING, RuntimeWarning)
+    early_config.addinivalue_line("filterwarnings", f"ignore:{_NO_URL_WARNING}:RuntimeWarning")
     if os.environ.get("FOLKMOOT_TEST_URL"):
         os.environ["FOLKMOOT_URL"] = os.environ["FOLKMOOT_TEST_URL"]
 
