@@ -4,17 +4,16 @@ for the tests of machines.
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
-from unittest import mock
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from folkmoot.core.state.machine import Machine
-from folkmoot.testing import virtual_time
-from folkmoot.testing.machine import MachineHarness, check_machine
-from folkmoot.testing.servers import Servers, three_servers
-from folkmoot.testing.simulation import Process, Simulation
+if TYPE_CHECKING:
+    from folkmoot.core.state.machine import Machine
+    from folkmoot.testing.machine import MachineHarness, check_machine
+    from folkmoot.testing.servers import Servers, three_servers
+    from folkmoot.testing.simulation import Process, Simulation
 
 __all__ = [
     "MachineHarness",
@@ -25,6 +24,14 @@ __all__ = [
     "simulate",
     "three_servers",
 ]
+
+# pytest imports this package in every test run, so names are loaded on first use.
+_MODULES = {
+    "machine": ("MachineHarness", "check_machine"),
+    "servers": ("Servers", "three_servers"),
+    "simulation": ("Process", "Simulation"),
+    "virtual_time": (),
+}
 
 T = TypeVar("T")
 
@@ -53,6 +60,11 @@ def simulate(
     Raises:
         TimeoutError: The test ran for more than an hour of virtual time.
     """
+    import asyncio
+    from unittest import mock
+
+    from folkmoot.testing import virtual_time
+    from folkmoot.testing.simulation import Simulation
 
     async def run() -> T:
         simulation = Simulation(seed, machines=machines)
@@ -67,3 +79,16 @@ def simulate(
                     raise
 
     return virtual_time.run(run)
+
+
+def __getattr__(name: str) -> Any:
+    if name in _MODULES:
+        return import_module(f"{__name__}.{name}")
+    for module, names in _MODULES.items():
+        if name in names:
+            return getattr(import_module(f"{__name__}.{module}"), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

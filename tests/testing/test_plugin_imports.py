@@ -1,0 +1,10 @@
+"""pytest loads the plugin in every project that has Folkmoot installed."""
+
+import subprocess
+import sys
+
+
+def test_the_plugin_imports_little():
+    code = "import sys, folkmoot.testing.plugin; print(*sys.modules)"
+    modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert len([name for name in modules if name.startswith("folkmoot")]) <= 5
