@@ -23,6 +23,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot be scraped."
           description: "Start it. If it is running, check the Prometheus targets page."
+      - alert: FolkmootNoTargets
+        expr: >-
+          (group by (job) (max_over_time(up{job=~"folkmoot.*"}[1d])) unless on (job) up)
+          or on () absent(up{job=~"folkmoot.*"})
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: 'Prometheus finds no servers of {{ or $labels.job "any cluster" }}.'
+          description: "Check the pods and service discovery. If you retired one of several clusters, silence this alert for a day."
       - alert: FolkmootMemberAway
         expr: folkmoot_member_silence_seconds > 5
         for: 1m

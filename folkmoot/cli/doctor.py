@@ -103,7 +103,9 @@ def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeCon
     try:
         node = options.load().node
         is_described = any(value for name, value in given.items() if name != "tls")
-        if is_described or node.data_dir or not node.is_embedded:
+        # The image sets FOLKMOOT_DATA_DIR in every container, including those that are clients.
+        is_client = options.has_url and options.config is None
+        if is_described or (node.data_dir and not is_client) or not node.is_embedded:
             for machine in given.pop("machines"):
                 load_machine(machine)
             options.tls_directory = "" if operator else None

@@ -67,6 +67,11 @@ class Options:
         self._url = url
 
     @property
+    def has_url(self) -> bool:
+        """Whether a URL was given, or `url` has already chosen a default."""
+        return self._url is not None
+
+    @property
     def out(self) -> Output:
         """Where results go."""
         if self._output is None:

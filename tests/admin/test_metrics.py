@@ -28,6 +28,7 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "NoLeader": {"is_leader": ("1+0", "0+0")},
     "AllDrained": {"is_drained": ("0+0", "1+0")},
     "ServerDown": {"up": ("1+0", "0+0")},
+    "NoTargets": {"up": ("0+0", "1 1 stale _")},
     "MemberAway": {"member_silence_seconds": ("0.1+0", "0+60")},
     "ManyElections": {"term": ("90+0", "1+1")},
     "DiskWillFill": {"disk_free_bytes": ("1000-1", "1000-2"), "disk_reserve_bytes": ("99+0",) * 2},

@@ -193,3 +193,11 @@ async def test_a_report_has_where_a_machine_failed_and_not_what_it_said() -> Non
         report = str(await cluster.client.admin("report"))
     assert "Sluggish.fail:" in report
     assert "PLANTED" not in report
+
+
+def test_a_url_overrides_the_data_directory_of_the_image(folkmoot_servers, monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_DATA_DIR", "data")
+    run(folkmoot_servers.url, "debug report.json")
+    report = json.loads(Path("report.json").read_text())
+    assert len(report["members"]) == 3
+    assert "settings" not in report["here"]
