@@ -10,11 +10,13 @@ from typing import NoReturn
 def main() -> NoReturn:
     """Run the command that the process was started with; exit as it says."""
     from folkmoot.cli.app import run
+    from folkmoot.cli.platforms import available_signals
 
-    for number in (signal.SIGTERM, signal.SIGHUP):
+    for number in available_signals("SIGTERM", "SIGHUP"):
         if signal.getsignal(number) is signal.SIG_DFL:  # `nohup` has it ignored
             signal.signal(number, _interrupt)
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # inherited as ignored, exit codes would be lost
+    for number in available_signals("SIGCHLD"):
+        signal.signal(number, signal.SIG_DFL)  # inherited as ignored, exit codes would be lost
     raise SystemExit(run())
 
 

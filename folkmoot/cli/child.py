@@ -27,6 +27,7 @@ import anyio
 
 from folkmoot.cli.descendants import Descendants
 from folkmoot.cli.exits import NotExecutable, NotFound, TooLong
+from folkmoot.cli.platforms import require_posix
 from folkmoot.cli.running import TO_END, Signals
 from folkmoot.cli.terminal import Terminal
 
@@ -43,6 +44,7 @@ _PR_SET_PDEATHSIG = 1
 
 def find(command: Sequence[str]) -> None:
     """Refuse what cannot be run, before anything is locked. Raises NotFound or NotExecutable."""
+    require_posix("running a command")
     if shutil.which(command[0]):
         return
     if os.path.exists(command[0]):

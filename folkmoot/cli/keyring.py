@@ -13,6 +13,7 @@ import click
 
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import CliGroup, Options
+from folkmoot.cli.platforms import require_posix
 from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
@@ -158,6 +159,7 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
 @contextlib.contextmanager
 def _alone_with(file: Path) -> Iterator[None]:
     """Keep other commands from the keyring: of two keys added at once, one would be lost."""
+    require_posix("changing a keyring")
     import fcntl
 
     folder = file.resolve().parent

@@ -30,6 +30,7 @@ import attrs
 
 from folkmoot import config_sources
 from folkmoot.cli.exits import ServerDied
+from folkmoot.cli.platforms import require_posix
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
 from folkmoot.core.types import NodeId
@@ -270,6 +271,7 @@ def local_cluster(
     Raises ConfigError for a port in use, before anything is written, or a layout other than the one
     in `data`.
     """
+    require_posix("a local cluster")
     directory = Path(data).absolute() if data else Path(tempfile.mkdtemp(prefix="folkmoot-"))
     cluster: LocalCluster | None = None
     try:

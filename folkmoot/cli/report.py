@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from folkmoot.cli.exits import Failure
     from folkmoot.core.errors import Applied
 
-CLOSED_PIPE = 128 + signal.SIGPIPE
+CLOSED_PIPE = 141  # 128 + SIGPIPE, which Windows lacks
 """The exit code of a command whose reader has gone, as that of any other program."""
 
 

@@ -18,15 +18,9 @@ import anyio
 from anyio.abc import TaskStatus
 
 from folkmoot.cli import blocked_output
+from folkmoot.cli.platforms import available_signals
 
-HANDLED = (
-    signal.SIGTERM,
-    signal.SIGINT,
-    signal.SIGHUP,
-    signal.SIGQUIT,
-    signal.SIGUSR1,
-    signal.SIGUSR2,
-)
+HANDLED = available_signals("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 TO_END = (signal.SIGTERM, signal.SIGINT)
 """What ends a command that runs under a grant, too. The others it may use as it likes."""
 READER_INTERVAL_S = 0.25
@@ -60,6 +54,8 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
 
     A stream also ends when the reader of its output has gone: the next event may be hours away.
     """
+    if sys.platform == "win32":  # no signal receivers or poll(); asyncio cancels `main` on Ctrl-C
+        return anyio.run(main, Signals(lambda number: None))
 
     async def until_stopped() -> int:
         stopped: list[int] = []

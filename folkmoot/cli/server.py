@@ -24,6 +24,7 @@ from folkmoot.cli.garbage_collector import collect_rarely, keep_giving_back, set
 from folkmoot.cli.invocation import typed
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliCommand, Options
+from folkmoot.cli.platforms import require_posix
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -141,6 +142,7 @@ def server(
     from folkmoot.cli.report import report
     from folkmoot.transport.descriptors import raise_limit
 
+    require_posix("a server")
     config = server_config(options, **given)
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()

@@ -30,8 +30,7 @@ def running_backend() -> Backend:
 
     Raises UsageError when no event loop runs in this thread.
     """
-    trio = sys.modules.get("trio")
-    if trio is not None and trio.lowlevel.in_trio_task():
+    if "trio" in sys.modules and _in_trio_task():
         return "trio"
     try:
         asyncio.get_running_loop()
@@ -46,9 +45,8 @@ def running_task() -> object:
     `anyio.get_current_task().id` is its `id()`, which Python gives to another task once this one
     has ended: never remember a task by that.
     """
-    trio = sys.modules.get("trio")
-    if trio is not None and trio.lowlevel.in_trio_task():
-        return trio.lowlevel.current_task()
+    if "trio" in sys.modules and _in_trio_task():
+        return sys.modules["trio"].lowlevel.current_task()
     try:
         return asyncio.current_task()
     except RuntimeError:
@@ -70,7 +68,15 @@ def caller() -> object:
     return ON_BEHALF_OF.get() or running_task()
 
 
+def _in_trio_task() -> bool:
+    try:
+        return bool(sys.modules["trio"].lowlevel.in_trio_task())
+    except AttributeError:  # trio before 0.29, or another thread is still importing it
+        return False
+
+
 def _no_loop() -> UsageError:
     return UsageError(
-        "no event loop runs in this thread: call this from a coroutine under asyncio or trio"
+        "no event loop runs in this thread: call this from a coroutine under asyncio or trio "
+        "(0.32 or later)"
     )

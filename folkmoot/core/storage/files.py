@@ -139,8 +139,10 @@ class DirectoryFiles:
       be started again while a child held the lock.
     """
 
-    _pwrite = staticmethod(os.pwrite)
-    """Overridden by a test that writes short."""
+    @staticmethod
+    def _pwrite(handle: int, data: bytes | memoryview, offset: int) -> int:
+        """Tests override this to simulate short writes."""
+        return os.pwrite(handle, data, offset)
 
     def __init__(self, root: str | os.PathLike[str], keyring: Keyring = NO_KEYS) -> None:
         """Make the directory (and its parents) where it is missing. Nothing is locked yet."""
