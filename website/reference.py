@@ -184,6 +184,7 @@ def pages() -> dict[str, str]:
     blocks["integrations"] += [
         _directive(f"folkmoot.integrations.{module.name}", merge_init_into_class=True)
         for module in pkgutil.iter_modules(folkmoot.integrations.__path__)
+        if not module.name.startswith("_")
     ]
     links = "".join(f"- [{title}]({page}.md)\n" for page, title in TITLES.items())
     return {

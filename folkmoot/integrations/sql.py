@@ -1,18 +1,15 @@
-"""Fencing for databases: one row per lock refuses the smaller tokens, in the transaction that it
-protects.
+"""Fenced database transactions.
 
     with cluster.lock("account/7") as held, connection:  # sqlite3, psycopg: `with` commits
         fence(connection, "account/7", held)
         connection.execute("UPDATE accounts SET balance = balance - 10 WHERE id = 7")
 
-A check before the transaction would protect nothing: the process may stand still between the two.
-Here the row is locked until the transaction ends, so the next holder of the lock waits for it, and
-a transaction that comes too late finds a greater token and raises Fenced.
+One row per lock stores the highest token. The row stays locked until the transaction ends, so the
+next holder waits for the commit, and a stale holder raises `Fenced`. A check outside the
+transaction would be unsafe, because the process can pause after it.
 
-`connection` is one of Python's DB-API (sqlite3, psycopg, PyMySQL, ...), Django's, or a
-Connection or Session of SQLAlchemy; with AsyncSession, `await session.run_sync(fence, name, held)`.
-With PyMySQL and pg8000, call `connection.commit()` yourself: their `with` only closes.
-The table is made once, by `create_table` or a migration of your own.
+Create the table once, with `create_table()` or a migration. With PyMySQL and pg8000, call
+`connection.commit()` yourself, because their `with` only closes the connection.
 """
 
 from __future__ import annotations
@@ -22,8 +19,8 @@ import sys
 from contextlib import suppress
 from typing import Any
 
+from folkmoot import ConditionFailed, Fenced, UsageError
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import ConditionFailed, Fenced, UsageError
 from folkmoot.integrations.fencing import token_of
 
 TABLE = (
@@ -31,7 +28,7 @@ TABLE = (
     "(name VARCHAR(512) /*! CHARACTER SET utf8mb4 COLLATE utf8mb4_bin */ PRIMARY KEY, "
     "token BIGINT NOT NULL, writes BIGINT NOT NULL) /*! ENGINE=InnoDB */"
 )
-"""For a migration. MySQL executes the comments: its defaults may ignore case, and transactions."""
+"""The DDL for a migration. The comments make MySQL's table case-sensitive and transactional."""
 _RAISE = (  # MySQL counts the rows that are different afterwards: so `writes` is
     "UPDATE folkmoot_fences SET token = {}, writes = writes + 1 WHERE name = {} AND token <= {}"
 )
@@ -56,23 +53,43 @@ _MARKS = {"qmark": "?", "format": "%s", "pyformat": "%s"}
 
 
 def create_table(connection: Any) -> None:
-    """Make the table of the tokens."""
+    """Create the `folkmoot_fences` table.
+
+    Args:
+        connection: Any connection that `fence()` accepts.
+    """
     _execute(_connection_of(connection), TABLE)
 
 
 def fence(connection: Any, name: str, grant: Fence | int) -> None:
-    """Let this transaction write only if no greater token has, under this name.
+    """Check and record a fencing token in the current transaction.
 
-    `grant` is what is held, or its token. Raises Fenced, and nothing of the transaction may be
-    committed then: roll it back, as `with connection:` does. Raises UsageError where there is no
-    transaction, since the row would protect nothing, or where the driver does not say.
+    Call it first, because earlier reads are not protected. Given a SQLAlchemy `Session`, it then
+    flushes changes to the session's persistent objects and reloads them.
 
-    Call it first: what was read before is not protected. On MySQL it raises ConditionFailed (roll
-    back, and repeat) where an earlier read would keep the last holder's writes from being seen.
+    Args:
+        connection: A DB-API or Django connection, or a SQLAlchemy `Connection` or `Session`. For
+            an `AsyncSession`, use `await session.run_sync(fence, name, held)`.
+        name: The name of the fence row, normally that of the lock.
+        grant: A held lock or term, or its fencing token.
+
+    Raises:
+        Fenced: A higher token has fenced this name. Roll back, as `with connection:` does.
+        ConditionFailed: On MySQL, an earlier read hides the last holder's writes. Roll back and
+            retry.
+        UsageError: No transaction is open, the driver is unsupported, or an argument is invalid.
     """
     if not isinstance(name, str):
         raise UsageError(f"{name!r} is no name: give that of the lock, as a text")
-    token, connection = token_of(grant), _connection_of(connection)
+    token = token_of(grant)
+    _check_token(_connection_of(connection), name, token)
+    if _is_session(connection):
+        from folkmoot.integrations._orm import reload_objects
+
+        reload_objects(connection)
+
+
+def _check_token(connection: Any, name: str, token: int) -> None:
     if _is_mysql(connection):
         _lock_on_mysql(connection, name, token)
     update, insert = (_RAISE, token, name, token), (_BEGIN, name, token, name)
@@ -123,7 +140,7 @@ def _connection_of(connection: Any) -> Any:
             f"{connection!r} has to be awaited: use SQLAlchemy's AsyncSession, as in "
             "`await session.run_sync(sql.fence, name, held)`"
         )
-    if _is_sqlalchemy(connection) and callable(connection.connection):
+    if _is_session(connection):
         from sqlalchemy import text
 
         # A Session may choose its database by the statement.
@@ -178,6 +195,10 @@ def _unknown_driver(connection: Any, what: str) -> UsageError:
 
 def _is_sqlalchemy(connection: Any) -> bool:
     return "sqlalchemy" in _libraries(connection)
+
+
+def _is_session(connection: Any) -> bool:
+    return _is_sqlalchemy(connection) and hasattr(connection, "identity_map")
 
 
 def _is_mysql(connection: Any) -> bool:
