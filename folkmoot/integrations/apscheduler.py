@@ -1,14 +1,11 @@
-"""APScheduler in every process, where only one of them runs the jobs.
+"""Run APScheduler in several processes, with one elected to run the jobs.
 
     scheduler = BackgroundScheduler()
     scheduler.add_job(send_report, "cron", hour=2)
     only_one(scheduler, cluster, "reports")
 
-A scheduler that is started in each worker of a web application runs each job once per worker. With
-`only_one` they elect one of them; the others stand by, and one goes on when it ends.
-
-One that stands by does not see what the leader runs, and takes it for missed. So when each job ran
-last is in the cluster, written under the leader's fencing token BEFORE the job is begun.
+The leader records each run in the cluster, under its fencing token, before starting it. Its
+successor uses that record to tell started runs from missed ones.
 """
 
 from __future__ import annotations
@@ -16,136 +13,167 @@ from __future__ import annotations
 import hashlib
 import logging
 import math
+import random
 import re
 import threading
 import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from apscheduler.events import EVENT_JOB_MODIFIED
-from apscheduler.jobstores.memory import MemoryJobStore
+from apscheduler.schedulers import SchedulerNotRunningError
 from apscheduler.schedulers.background import BackgroundScheduler
-from apscheduler.schedulers.base import STATE_PAUSED
 from apscheduler.schedulers.blocking import BlockingScheduler
-from apscheduler.util import convert_to_datetime
 
 import folkmoot.sync
-from folkmoot.core.errors import (
-    PASSING,
-    ClosedError,
-    FolkmootError,
-    NotHeld,
-    SessionClosed,
-    UsageError,
-)
+from folkmoot import ClosedError, FolkmootError, NotHeld, SessionClosed, Unavailable, UsageError
+from folkmoot.core.session.retry import DELAY_MAX_S, is_retried, retry_delay
+from folkmoot.integrations._run_requests import RunRequests, is_on_schedule, may_be_shared, spread_s
 
 logger = logging.getLogger("folkmoot.apscheduler")
 
 LOOK_S = 0.5
-"""So often a scheduler is looked at: once it is shut down, another process leads."""
-RETRY_S = 1.0
-"""Pause before the cluster is asked again for what it could not do."""
-ASK_S = 5.0
-"""So long the cluster is waited for about a "run now"."""
+"""Seconds between checks that the leader's scheduler still works."""
+RETRY_S = DELAY_MAX_S
+"""Seconds before a job that could not be claimed is tried again."""
 CLAIMED_MAX = 1000
-"""So many jobs that are due together are claimed by one write."""
+"""The maximum number of due jobs that one write claims."""
 SLOW_S = 0.25
-"""Where that takes longer, they count as due so much later."""
+"""A claim slower than this many seconds does not count against `misfire_grace_time`."""
 KEPT_S = 400 * 24 * 3600.0
-"""So long the last run is known of a job that may be late without a limit: a yearly one, too."""
+"""Seconds to keep the last run of a job with unlimited grace time. This covers yearly jobs."""
 CLOCKS_S = 3600.0
-"""And so much longer than a job may be late: clocks differ."""
+"""Extra seconds to keep each record, to allow for clock skew."""
 
 
 def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
-    """Start a scheduler of APScheduler 3, which runs its jobs only while this process leads.
+    """Start a scheduler that runs its jobs only while this process is the leader.
 
-    `name` is that of the election: another one for each application. The next leader does not
-    repeat a run, and makes up for one that nobody began, within its `misfire_grace_time`. It knows
-    a job by its `id`, or else by its name and trigger. A job that runs while the leadership is lost
-    is not stopped: where that matters, it takes a lock of its own, and passes on its fencing token.
+    A new leader makes up missed runs within their `misfire_grace_time`. Jobs are identified by
+    `id`, or else by name and trigger. A running job continues if leadership is lost, so jobs that
+    must not overlap need their own lock and fence.
+
+    Args:
+        scheduler: An APScheduler 3 `BackgroundScheduler` that has not been started.
+        cluster: The cluster that holds the election and the record of runs.
+        name: The election name. Use a different one for each application.
+
+    Raises:
+        UsageError: `scheduler` is a `BlockingScheduler`.
     """
     if isinstance(scheduler, BlockingScheduler) and not isinstance(scheduler, BackgroundScheduler):
         raise UsageError(
             f"{scheduler!r} would never return from its start: take a BackgroundScheduler"
         )
     runs = _Runs(cluster.map(f"{name}/runs", float))
-    _come_before_jobs(scheduler, runs)
-    _come_before_changes(scheduler, runs)
-    scheduler.add_listener(lambda event: runs.modified.add(event.job_id), EVENT_JOB_MODIFIED)
+    candidate = _Candidate(scheduler, runs)
     scheduler.start(paused=True)
-
-    def goes_on() -> bool:
-        return scheduler.running and not _is_exiting()
-
-    def lead(term: folkmoot.sync.Term[Any]) -> None:
-        runs.take_over(term)
-        if scheduler.running:
-            scheduler.resume()
-        try:
-            while goes_on() and not term.lost.wait(LOOK_S):
-                if _has_shared_store(scheduler):  # another process may have added a job
-                    scheduler.wakeup()
-        finally:
-            if scheduler.running:
-                scheduler.pause()
-
-    def campaign() -> None:
-        with suppress(ClosedError, SessionClosed):
-            while goes_on():
-                try:
-                    cluster.election(name).run(lead)  # until the scheduler was shut down
-                except PASSING:  # from `take_over`
-                    time.sleep(RETRY_S)
-
-    threading.Thread(target=campaign, name=f"folkmoot {name}", daemon=True).start()
+    threading.Thread(
+        target=candidate.campaign, args=(cluster, name), name=f"folkmoot {name}", daemon=True
+    ).start()
 
 
-def _has_shared_store(scheduler: Any) -> bool:
-    stores = [*scheduler._jobstores.values()]  # noqa: SLF001
-    return not all(isinstance(one, MemoryJobStore) for one in stores)
+class _Candidate:
+    """Lets a scheduler process jobs while it leads, and resigns when it cannot process them.
 
-
-def _come_before_jobs(scheduler: Any, runs: _Runs) -> None:
-    """Have each job claimed as the scheduler takes it from its store.
-
-    APScheduler's events come after a job was begun: there is no public way to come before. And it
-    counts a run as made, or deletes the job, whatever its executor raises. So a job that cannot be
-    claimed is kept from it, and stays due.
+    APScheduler has no public hook before a job starts, and it counts a run as done whatever the
+    executor raises. Jobs are therefore claimed as they leave the store: an unclaimed job stays due.
     """
-    process_jobs, lookup = scheduler._process_jobs, scheduler._lookup_executor  # noqa: SLF001
 
-    def due_jobs(store: Any, now: datetime) -> Iterator[Any]:
-        return runs.claim_each(type(store).get_due_jobs(store, now), now)
+    def __init__(self, scheduler: Any, runs: _Runs) -> None:
+        self._scheduler = scheduler
+        self._runs = runs
+        self._requests = RunRequests(scheduler)
+        self._failed = threading.Event()
+        self._attempt = 0
+        self._read_errors: list[Exception] = []
+        self._process_jobs = scheduler._process_jobs  # noqa: SLF001
+        self._lookup_executor = lookup = scheduler._lookup_executor  # noqa: SLF001
+        scheduler._process_jobs = self._process_claimed_jobs  # noqa: SLF001
+        scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
 
-    def process_claimed_jobs() -> float | None:
-        with scheduler._jobstores_lock:  # noqa: SLF001
-            for store in scheduler._jobstores.values():  # noqa: SLF001
-                store.get_due_jobs = partial(due_jobs, store)
-        runs.was_refused = False
-        wait_s: float | None = process_jobs()
-        return RETRY_S if runs.was_refused else wait_s
+    def campaign(self, cluster: folkmoot.sync.Cluster, name: str) -> None:
+        """Run for election until the scheduler or the cluster is closed."""
+        while self._is_alive():
+            try:
+                cluster.election(name).run(self._lead)
+            except (ClosedError, SessionClosed, SchedulerNotRunningError):
+                return
+            except FolkmootError as error:
+                if not is_retried(error, is_established=True):
+                    raise
+                jitter = random.SystemRandom().random()
+                time.sleep(retry_delay(error, self._attempt, None, jitter) or 0)
+                self._attempt += 1
 
-    scheduler._process_jobs = process_claimed_jobs  # noqa: SLF001
-    scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
+    def _lead(self, term: folkmoot.sync.Term[Any]) -> None:
+        self._failed.clear()
+        self._runs.take_over(term)
+        self._scheduler.resume()
+        try:
+            while self._is_alive() and not term.lost.wait(LOOK_S):
+                if self._failed.is_set():
+                    raise Unavailable("the scheduler cannot process its jobs")
+                self._attempt = 0
+                if any(map(may_be_shared, self._stores())):  # another process may have added a job
+                    self._scheduler.wakeup()
+        finally:
+            self._pause()
 
+    def _is_alive(self) -> bool:
+        thread = getattr(self._scheduler, "_thread", None)  # `running` stays true if it dies
+        has_died = thread is not None and not thread.is_alive()
+        return self._scheduler.running and not has_died and not _is_exiting()
 
-def _come_before_changes(scheduler: Any, runs: _Runs) -> None:
-    """Have a "run now" announced before it is in a shared store: the leader gets no event of it."""
-    modify_job = scheduler.modify_job
+    def _pause(self) -> None:
+        with suppress(SchedulerNotRunningError):
+            self._scheduler.pause()
 
-    def announce_and_modify(job_id: str, jobstore: str | None = None, **changes: Any) -> Any:
-        when = changes.get("next_run_time")
-        if when is not None and scheduler.state == STATE_PAUSED and _has_shared_store(scheduler):
-            job = scheduler.get_job(job_id, jobstore)
-            if job is not None:
-                runs.announce(job, convert_to_datetime(when, scheduler.timezone, "next_run_time"))
-        return modify_job(job_id, jobstore, **changes)
+    def _stores(self) -> list[Any]:
+        return [*self._scheduler._jobstores.values()]  # noqa: SLF001
 
-    scheduler.modify_job = announce_and_modify
+    def _process_claimed_jobs(self) -> float | None:
+        stores = self._stores()
+        for store in stores:
+            store.get_due_jobs = partial(self._due_jobs, store)
+        self._runs.was_refused, self._read_errors = False, []
+        try:
+            wait_s: float | None = self._process_jobs()
+        except Exception as error:  # noqa: BLE001 - it would end the scheduler thread
+            self._resign(error)
+            return None
+        if stores and len(self._read_errors) == len(stores):
+            self._resign(self._read_errors[0])
+        return RETRY_S if self._runs.was_refused else wait_s
+
+    def _due_jobs(self, store: Any, now: datetime) -> Iterator[Any]:
+        try:
+            jobs = type(store).get_due_jobs(store, now)
+        except Exception as error:
+            self._read_errors.append(error)  # APScheduler continues with its other stores
+            raise
+        return self._claimed_jobs(store, jobs, now)
+
+    def _claimed_jobs(self, store: Any, jobs: list[Any], now: datetime) -> Iterator[Any]:
+        for job in self._runs.claim_each(jobs, now, partial(self._requests.is_requested, store)):
+            yield job
+            self._requests.record(job)  # APScheduler has stored its next run time
+
+    def _resign(self, error: Exception) -> None:
+        """End the term. The next one rereads the runs, so a job that stays due is not repeated."""
+        logger.error("cannot process jobs; resigning and rejoining the election", exc_info=error)
+        self._pause()
+        while self._runs.unstarted:  # no other leader would start these
+            job, times = self._runs.unstarted.popleft()
+            try:
+                if times:
+                    self._lookup_executor(job.executor).submit_job(job, times)
+            except Exception:
+                logger.exception("cannot start job %s", job)
+        self._failed.set()
 
 
 class _Runs:
@@ -155,28 +183,23 @@ class _Runs:
         self._last = last
         self._reign: tuple[folkmoot.sync.Term[Any], dict[str, float]] | None = None
         """With what the leaders before it wrote. Not this one: two jobs may have one key."""
-        self.modified: set[str] = set()
-        """The ids of the jobs that the application has changed under this leadership."""
+        self.unstarted: deque[tuple[Any, list[datetime]]] = deque()
+        """The claimed jobs that `claim_each` has yet to yield."""
         self.claimed: list[datetime] = []
         """The times of the job that `claim_each` has yielded last."""
         self.was_refused = False
 
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
-        self._reign, self.modified = (term, dict(self._last.items())), set()
+        self._reign = term, dict(self._last.items())
 
-    def announce(self, job: Any, when: datetime) -> None:
-        """Say that this time is meant, if it is so soon that it could pass for the last run's."""
-        spread_s, now = _spread_s(job), datetime.now(when.tzinfo)  # noqa: TID251 - as APScheduler
-        if spread_s and (when - now).total_seconds() < spread_s:
-            ttl = min((job.misfire_grace_time or KEPT_S) + spread_s, KEPT_S) + CLOCKS_S
-            self._last.set(f"{_key(job)} meant", when.timestamp(), ttl=ttl, timeout=ASK_S)
-
-    def claim_each(self, jobs: list[Any], now: datetime) -> Iterator[Any]:
+    def claim_each(
+        self, jobs: list[Any], now: datetime, is_requested: Callable[[Any], bool]
+    ) -> Iterator[Any]:
         """Yield the jobs, each claimed before, up to the first that cannot be."""
         for start in range(0, len(jobs), CLAIMED_MAX):
             try:
-                claimed = self._claim(jobs[start : start + CLAIMED_MAX], now)
+                claimed = self._claim(jobs[start : start + CLAIMED_MAX], now, is_requested)
             except FolkmootError as error:
                 logger.warning("job %s is not begun now, and stays due: %s", jobs[start], error)
                 self.was_refused = True
@@ -184,11 +207,14 @@ class _Runs:
             # The executor would take a job that has waited for a slow claim for one that is missed.
             waited = datetime.now(now.tzinfo) - now  # noqa: TID251 - APScheduler goes by it
             late = waited if waited.total_seconds() > SLOW_S else timedelta()
-            for job, times in claimed:
-                self.claimed = [one + late for one in times]
+            self.unstarted = deque((job, [one + late for one in times]) for job, times in claimed)
+            while self.unstarted:
+                job, self.claimed = self.unstarted.popleft()
                 yield job
 
-    def _claim(self, jobs: list[Any], now: datetime) -> list[tuple[Any, list[datetime]]]:
+    def _claim(
+        self, jobs: list[Any], now: datetime, is_requested: Callable[[Any], bool]
+    ) -> list[tuple[Any, list[datetime]]]:
         """Return each job with the times for which nobody has run it; note that this process does.
 
         Raises where this process does not lead.
@@ -198,28 +224,29 @@ class _Runs:
         if _is_exiting():
             raise NotHeld("this process is exiting, and leaves it to the next leader")
         term, before = self._reign
-        claimed = [(job, self._times(job, now, before)) for job in jobs]
+        claimed = [(job, self._times(job, now, before, is_requested)) for job in jobs]
         if last := {_key(job): times[-1].timestamp() for job, times in claimed if times}:
-            late_s = max((job.misfire_grace_time or KEPT_S) + _spread_s(job) for job in jobs)
+            late_s = max((job.misfire_grace_time or KEPT_S) + spread_s(job) for job in jobs)
             ttl = min(late_s, KEPT_S) + CLOCKS_S
             term.check()  # else the write would wait for a new session, through a whole outage
             self._last.set_many(last, ttl=ttl, fence=term)
         return claimed
 
-    def _times(self, job: Any, now: datetime, before: dict[str, float]) -> list[datetime]:
+    def _times(
+        self, job: Any, now: datetime, before: dict[str, float], is_requested: Callable[[Any], bool]
+    ) -> list[datetime]:
         """Return the times for which a job is due, and no leader before has run it."""
         times, done = job._get_run_times(now), before.get(_key(job), -math.inf)  # noqa: SLF001
-        is_close = any(done < one.timestamp() <= done + _spread_s(job) for one in times)
-        if is_close and not self._is_meant(job):
-            done += _spread_s(job)
+        is_close = done < job.next_run_time.timestamp() <= done + spread_s(job)
+        if not (is_close and is_requested(job)):
+            if is_close and not is_on_schedule(job):
+                logger.warning(
+                    "skipping job %s: a previous leader ran it %.0f s earlier. To run it again, "
+                    "add a one-off job",
+                    *(job, job.next_run_time.timestamp() - done),
+                )
+            done += spread_s(job)
         return [one for one in (times[-1:] if job.coalesce else times) if one.timestamp() > done]
-
-    def _is_meant(self, job: Any) -> bool:
-        """Whether the application has set the time at which a job is due: "run now"."""
-        if job.id in self.modified:
-            return True
-        meant = self._last.get(f"{_key(job)} meant", timeout=ASK_S)
-        return bool(meant == job.next_run_time.timestamp())
 
 
 class _Executor:
@@ -236,16 +263,6 @@ class _Executor:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._executor, name)
-
-
-def _spread_s(job: Any) -> float:
-    """Return how much later another process may take the same run to be due: each counts an
-    interval from its own start, and draws a jitter of its own.
-    """
-    interval_s, jitter_s = (
-        getattr(job.trigger, name, None) or 0 for name in ("interval_length", "jitter")
-    )
-    return max(interval_s / 2, jitter_s)
 
 
 def _is_exiting() -> bool:

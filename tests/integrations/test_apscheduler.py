@@ -264,7 +264,7 @@ def test_a_leader_that_has_lost_its_term_does_not_ask_the_cluster(
         runs = _Runs(last)
         cluster.election("leader").run(runs.take_over)
         monkeypatch.setattr(type(last), "set_many", lambda *_, **__: pytest.fail("it asked"))
-        assert [*runs.claim_each([job], now)] == []
+        assert [*runs.claim_each([job], now, lambda job: False)] == []
         assert runs.was_refused
 
 

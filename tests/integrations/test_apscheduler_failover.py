@@ -1,0 +1,126 @@
+"""Job store failures, and "run now" requests that cross a change of leader."""
+
+import queue
+import threading
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import pytest
+from apscheduler.events import EVENT_JOB_EXECUTED
+from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
+from apscheduler.schedulers.background import BackgroundScheduler
+
+from folkmoot.integrations import apscheduler
+
+
+def now():
+    return datetime.now(UTC)  # noqa: TID251 - APScheduler uses the wall clock
+
+
+def add_daily(scheduler, name="daily", **options):
+    scheduler.add_job("os:getpid", "interval", id=name, hours=24, replace_existing=True, **options)
+
+
+class Site:
+    def __init__(self, cluster, directory):
+        self.cluster, self.directory = cluster, directory
+        self.schedulers, self.ran = [], queue.Queue()
+
+    def create(self, store="shared"):
+        scheduler = BackgroundScheduler(
+            jobstores={"default": SQLAlchemyJobStore(f"sqlite:///{self.directory}/{store}")},
+            executors={"default": {"type": "debug"}},
+            job_defaults={"misfire_grace_time": 3600},
+        )
+        scheduler.add_listener(lambda event: self.ran.put(event.job_id), EVENT_JOB_EXECUTED)
+        self.schedulers.append(scheduler)
+        return scheduler
+
+    def start(self, scheduler):
+        apscheduler.only_one(scheduler, self.cluster, "jobs")
+        return scheduler
+
+    def runs(self, scheduler):
+        """Return the jobs that run before a marker that is due now."""
+        marker = scheduler.add_job("os:getpid", id=str(uuid4()))
+        return list(iter(lambda: self.ran.get(timeout=10), marker.id))
+
+    def stop(self, scheduler):
+        with scheduler._jobstores_lock:
+            scheduler.pause()
+        scheduler.shutdown()
+
+    def leader_that_ran_daily(self):
+        leader = self.create()
+        add_daily(leader, next_run_time=now() - timedelta(minutes=5))
+        assert self.runs(self.start(leader)) == ["daily"]
+        return leader
+
+
+@pytest.fixture
+def site(folkmoot_cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(apscheduler, "LOOK_S", 0.02)
+    site = Site(folkmoot_cluster, tmp_path)
+    yield site
+    for scheduler in site.schedulers:
+        if scheduler.running:
+            site.stop(scheduler)
+
+
+@pytest.mark.parametrize("method", ["update_job", "get_next_run_time", "get_due_jobs"])
+def test_a_store_error_neither_loses_nor_repeats_a_run(site, monkeypatch, method):
+    original, failed = getattr(SQLAlchemyJobStore, method), threading.Event()
+
+    def fail_once(*args):
+        monkeypatch.setattr(SQLAlchemyJobStore, method, original)
+        failed.set()
+        raise OSError("connection lost")
+
+    monkeypatch.setattr(SQLAlchemyJobStore, method, fail_once)
+    scheduler = site.create()
+    for name in "abc":
+        add_daily(scheduler, name, next_run_time=now())
+    site.start(scheduler)
+    assert failed.wait(10)
+    assert site.runs(scheduler) == ["a", "b", "c"]
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
+@pytest.mark.parametrize("error", [OSError, SystemExit])
+def test_a_broken_leader_yields_to_a_standby(site, error):
+    def fail(*args):
+        raise error
+
+    site.leader_that_ran_daily()._jobstores["default"]._get_jobs = fail
+    assert site.runs(site.start(site.create())) == []
+
+
+@pytest.mark.parametrize("how", ["modify", "replace"])
+@pytest.mark.parametrize("who", ["plain scheduler", "old leader", "new leader", "both"])
+def test_run_now_survives_a_failover(site, who, how):
+    old = site.leader_that_ran_daily()
+    with old._jobstores_lock:
+        old.pause()
+    new, plain = site.start(site.create()), site.create()
+    plain.start(paused=True)
+    callers = {"plain scheduler": [plain], "old leader": [old], "new leader": [new]}
+    for caller in callers.get(who, [new, old]):
+        if how == "modify":
+            caller.modify_job("daily", next_run_time=now())
+        else:
+            add_daily(caller, next_run_time=now())
+    site.stop(old)
+    assert site.runs(new) == ["daily"]
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_private_database_does_not_repeat_a_run(site, restarted, caplog):
+    site.stop(site.leader_that_ran_daily())
+    scheduler, due = site.create("private"), now()
+    add_daily(scheduler, next_run_time=due, start_date=due if restarted else None)
+    if restarted:
+        scheduler.start(paused=True)
+        site.stop(scheduler)
+        scheduler = site.create("private")
+    assert site.runs(site.start(scheduler)) == []
+    assert ("skipping" in caplog.text) != restarted
