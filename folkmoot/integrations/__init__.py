@@ -1,1 +1,1 @@
-"""Folkmoot inside of frameworks. Each module needs the framework that it is called after."""
+"""Framework integrations. Each module requires the package that it is named after."""

@@ -1,14 +1,13 @@
-"""Celery's beat on every machine: one of them sends the tasks, and another goes on when it ends.
+"""Run Celery beat on several hosts, with one elected to send the tasks.
 
     celery -A proj beat --scheduler folkmoot.integrations.celery:Scheduler
 
-Two beats of Celery's own send each task twice, and a single one is missed when its machine is down.
-These elect one. When each task was sent last is in the cluster, written under the leader's fencing
-token BEFORE the task is sent: so no task is sent twice, and the next leader sends at once what came
-due while there was none.
+The leader records each run in the cluster, under its fencing token, before sending the task. Its
+successor repeats no run, and immediately sends the tasks that became due during the failover.
 
-The URL is the setting `folkmoot_url`, or the environment's FOLKMOOT_URL. Applications that share a
-cluster need names: that of the application (`Celery("shop")`), or the setting `folkmoot_beat`.
+The URL is Celery's `folkmoot_url` setting, or else `FOLKMOOT_URL` from the environment or from
+Django's settings. Applications that share a cluster need distinct names: use `Celery("shop")` or
+the `folkmoot_beat` setting.
 """
 
 from __future__ import annotations
@@ -23,25 +22,30 @@ from typing import Any
 from celery import beat
 
 import folkmoot.sync
-from folkmoot.core.errors import ElectionTimeout, FolkmootError, LeadershipLost
-from folkmoot.url import configured_url
+from folkmoot import ElectionTimeout, FolkmootError, LeadershipLost
+from folkmoot.integrations._url import find_url
 
 logger = logging.getLogger("folkmoot.celery")
 
 LOOK_S = 1.0
-"""Seconds between two looks of a beat that does not lead."""
+"""Seconds between a standby's attempts to become the leader."""
 UNKNOWN_S = 24 * 3600.0
-"""So long the last run is kept of a task that the leader does not know: another beat may."""
+"""Seconds to keep the last run of a task that is not in the leader's schedule."""
 KEY_BYTES_MAX = 256
 
 
 class Scheduler(beat.Scheduler):
-    """Sends what is due while it leads, and waits otherwise."""
+    """A beat scheduler that sends tasks only while it is the leader."""
 
     def setup_schedule(self) -> None:
-        """Read the schedule from the settings. Nothing is connected before the first tick."""
+        """Load the schedule from the settings. The first tick connects to the cluster.
+
+        Raises:
+            UsageError: The URL is invalid.
+        """
         super().setup_schedule()
-        url = configured_url(self.app.conf.get("folkmoot_url"), "folkmoot_url")
+        self.install_default_entries(self.schedule)  # the base class's merge removes them
+        url = find_url(self.app.conf.get("folkmoot_url"), "folkmoot_url")
         self._cluster = folkmoot.sync.open(url, name=_name())
         name = self.app.conf.get("folkmoot_beat") or f"celery-beat/{self.app.main or ''}"
         self._election = self._cluster.election(name)
@@ -51,7 +55,11 @@ class Scheduler(beat.Scheduler):
         self._term: folkmoot.sync.Term[Any] | None = None
 
     def tick(self, *args: Any, **options: Any) -> float:
-        """Send what is due, if this one leads; return the seconds until the next tick."""
+        """Send a due task if this beat is the leader.
+
+        Returns:
+            The seconds until the next tick.
+        """
         try:
             if not self._leads():
                 return LOOK_S
@@ -63,13 +71,20 @@ class Scheduler(beat.Scheduler):
         return min(seconds, LOOK_S)  # the leadership may be lost meanwhile
 
     def reserve(self, entry: Any) -> Any:
-        """Note that a task is sent now, before it is: who leads next will not send it again."""
+        """Record a run before its task is sent.
+
+        Args:
+            entry: The schedule entry that is due.
+
+        Returns:
+            The entry for the next run.
+        """
         following: Any = super().reserve(entry)
         self._runs.set(_key(entry.name), following.last_run_at.timestamp(), fence=self._term)
         return following
 
     def close(self) -> None:
-        """End the leadership, so that another beat goes on at once."""
+        """Resign and disconnect, so that a standby can take over."""
         super().close()
         self._resign()
         self._cluster.close()

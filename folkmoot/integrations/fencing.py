@@ -1,16 +1,19 @@
-"""The token of what is held, as the fencing helpers take it."""
+"""Token handling shared by the fencing helpers."""
 
 from __future__ import annotations
 
+from folkmoot import UsageError
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import UsageError
 
 
 def token_of(grant: Fence | int) -> int:
-    """Return the fencing token of a grant, or the token itself.
+    """Return the fencing token of a grant.
 
-    Raises UsageError for what is none: 0 is the token of nobody, as from a header that could not be
-    read.
+    Args:
+        grant: A held lock or term, or its fencing token.
+
+    Raises:
+        UsageError: The token is not a positive integer. A malformed HTTP header gives token 0.
     """
     token = grant if isinstance(grant, int) else grant.fence[1]
     if type(token) is not int or token < 1:

@@ -1,11 +1,10 @@
-"""Fencing for files: a file that refuses the smaller tokens.
+"""Fenced writes to files.
 
     with cluster.lock("report") as held:
         write(Path("/shared/report.pdf"), pdf, held)
 
-The greatest token that has written a file stands beside it, in `.report.pdf.token`. Comparing, and
-replacing the file, happen under the file system's own lock (`flock`), so between processes that use
-this function. Where a shared file system has no such locks, it protects nothing.
+The highest token is stored next to the file, in `.report.pdf.token`. The check and the write run
+under `flock`, so every writer must use `write()` and the file system must support such locks.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from folkmoot import Fenced
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import Fenced
 from folkmoot.integrations.fencing import token_of
 
 _DIGITS = 20
@@ -34,10 +33,16 @@ os.register_at_fork(after_in_child=_close_marks)
 
 
 def write(path: Path, data: bytes, grant: Fence | int) -> None:
-    """Replace a file at once and as a whole, unless a greater token has written it.
+    """Replace a file atomically and durably, unless a higher token has written it.
 
-    `grant` is what is held, or its token. Raises Fenced (nothing was written). What was written is
-    on the disk when this returns.
+    Args:
+        path: The file to create or replace.
+        data: The new contents.
+        grant: A held lock or term, or its fencing token.
+
+    Raises:
+        Fenced: A higher token has written the file. Nothing was written.
+        UsageError: `grant` has no valid token.
     """
     token, path = token_of(grant), path.resolve()
     flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW

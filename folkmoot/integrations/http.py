@@ -1,15 +1,15 @@
-"""What one service tells another along with a request: its fencing token, and what it has written.
+"""Pass a fencing token and a revision between services in HTTP headers.
 
-    with cluster.lock("invoice/7") as held:                     # the one that asks
+    with cluster.lock("invoice/7") as held:                     # the caller
         invoices.set("7", "approved")
         httpx.post(url, headers=headers(fence=held, revision=invoices.revision))
 
-    app = asgi(app)                                             # the one that is asked
-    invoices.get("7", at_least=received().revision)             # sees what the other has written
-    payments.set("7", "done", fence=received().grant)           # refused once its lock is lost
+    app = asgi(app)                                             # the service
+    invoices.get("7", at_least=received().revision)             # sees the caller's write
+    payments.set("7", "done", fence=received().grant)           # fails once the lock is lost
 
-Where nothing was sent along, `received().grant` is None, which fences nothing. The headers are
-believed: accept them from services of your own only.
+Without the header, `received().grant` is `None` and the write is not fenced. The headers are not
+authenticated, so accept them only from your own services.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from typing import Any
 
 import attrs
 
+from folkmoot import UsageError
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import UsageError
 
 FENCE = "Folkmoot-Fence"
 REVISION = "Folkmoot-Revision"
@@ -29,24 +29,24 @@ REVISION = "Folkmoot-Revision"
 
 @attrs.frozen
 class CallersGrant:
-    """A lock or leadership that the caller holds: for `fence=`."""
+    """The caller's lock or term. Pass it as `fence=`."""
 
     fence: tuple[int, int]
-    """(resource id, token)."""
+    """The resource ID and the fencing token."""
 
     @property
     def token(self) -> int:
-        """The fencing token: for writes to other systems."""
+        """The fencing token, for writes to other systems."""
         return self.fence[1]
 
 
 @attrs.frozen
 class Received:
-    """What came along with the present request."""
+    """The grant and revision sent with a request."""
 
     grant: CallersGrant | None = None
     revision: int = 0
-    """Up to where the caller has seen the cluster: for `at_least=`."""
+    """The latest revision that the caller has seen. Pass it as `at_least=`."""
 
 
 @attrs.define
@@ -64,9 +64,10 @@ _REQUEST: ContextVar[_Request] = ContextVar("folkmoot_request")
 
 
 def received() -> Received:
-    """Return what came along with the request that is being answered.
+    """Return the grant and revision sent with the current request.
 
-    Raises UsageError outside of one: no grant would mean that nothing is fenced.
+    Raises:
+        UsageError: No request is being handled through `asgi()` or `wsgi()`.
     """
     request = _REQUEST.get(None)
     found = request.received if request else None
@@ -79,7 +80,15 @@ def received() -> Received:
 
 
 def headers(*, fence: Fence | None = None, revision: int = 0) -> dict[str, str]:
-    """Return the headers that tell another service what is held here, and was written."""
+    """Build the headers for a request to another service.
+
+    Args:
+        fence: The grant that should fence the service's writes.
+        revision: The minimum revision that the service should read.
+
+    Returns:
+        One header for each argument given.
+    """
     found = {}
     if fence is not None:
         resource_id, token = fence.fence
@@ -90,7 +99,14 @@ def headers(*, fence: Fence | None = None, revision: int = 0) -> dict[str, str]:
 
 
 def asgi(app: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
-    """Wrap an ASGI application, so that `received()` answers in it."""
+    """Make `received()` available in an ASGI application.
+
+    Args:
+        app: The application.
+
+    Returns:
+        The wrapped application.
+    """
 
     async def wrapped(scope: dict[str, Any], receive: Any, send: Any) -> None:
         if scope.get("type") == "lifespan":  # no request, and the tasks that it starts have none
@@ -114,7 +130,14 @@ def _header(scope: dict[str, Any], name: str) -> str | None:
 
 
 def wsgi(app: Callable[..., Iterable[bytes]]) -> Callable[..., Iterable[bytes]]:
-    """Wrap a WSGI application, so that `received()` answers in it, also while it yields."""
+    """Make `received()` available in a WSGI application, including its streamed responses.
+
+    Args:
+        app: The application.
+
+    Returns:
+        The wrapped application.
+    """
 
     def wrapped(environ: dict[str, Any], start_response: Any) -> Iterable[bytes]:
         fence, revision = (

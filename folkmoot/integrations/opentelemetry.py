@@ -1,14 +1,12 @@
-"""Spans and metrics of OpenTelemetry, for each cluster that is opened after the application has
-set up its SDK.
+"""OpenTelemetry spans and metrics, enabled for clusters opened after the SDK is set up.
 
-A span for each operation, below that of the code which waits for it, and three histograms:
+Each operation creates a child span of the caller's span. Three histograms record seconds:
 
-    db.client.operation.duration      seconds that an operation took
-    folkmoot.grant.wait.duration      seconds that a lock or a leadership was waited for
-    folkmoot.grant.hold.duration      seconds that it was held
+    db.client.operation.duration      duration of an operation
+    folkmoot.grant.wait.duration      time spent waiting for a lock or leadership
+    folkmoot.grant.hold.duration      time for which it was held
 
-Names of resources stand in the spans only: there may be millions of them. docs/monitoring.md has
-the attributes.
+Resource names appear only in spans, to keep metric cardinality low.
 """
 
 from __future__ import annotations
@@ -20,27 +18,41 @@ from weakref import WeakKeyDictionary
 
 from opentelemetry import metrics, trace
 
-from folkmoot.core.client.resource import ResourceHandle
+from folkmoot import FolkmootError, ResourceHandle, __version__
 from folkmoot.core.client.telemetry import Claim
-from folkmoot.core.errors import FolkmootError
-from folkmoot.core.version import __version__
+
+# Bucket boundaries. The first are those of the semantic conventions for database clients.
+_OPERATION_BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
+_GRANT_BUCKETS_S = (*_OPERATION_BUCKETS_S, 30.0, 60.0, 300.0, 900.0, 3600.0)
+
+
+def _histogram(meter: metrics.Meter, name: str, buckets: tuple[float, ...]) -> metrics.Histogram:
+    try:
+        return meter.create_histogram(name, "s", explicit_bucket_boundaries_advisory=buckets)
+    except TypeError:  # OpenTelemetry before 1.30
+        return meter.create_histogram(name, "s")
 
 
 class OpenTelemetry:
-    """Tells OpenTelemetry what a client does."""
+    """Reports a client's activity to OpenTelemetry. It is installed automatically."""
 
     def __init__(self) -> None:
         self._tracer = trace.get_tracer("folkmoot", __version__)
         meter = metrics.get_meter("folkmoot", __version__)
-        self._took = meter.create_histogram("db.client.operation.duration", "s")
-        self._waited = meter.create_histogram("folkmoot.grant.wait.duration", "s")
-        self._held = meter.create_histogram("folkmoot.grant.hold.duration", "s")
+        self._took = _histogram(meter, "db.client.operation.duration", _OPERATION_BUCKETS_S)
+        self._waited = _histogram(meter, "folkmoot.grant.wait.duration", _GRANT_BUCKETS_S)
+        self._held = _histogram(meter, "folkmoot.grant.hold.duration", _GRANT_BUCKETS_S)
         self._since: WeakKeyDictionary[Claim, float] = WeakKeyDictionary()
         """Since when something is waited for or, once it was granted, held."""
 
     @contextmanager
     def operation(self, resource: ResourceHandle, name: str) -> Iterator[None]:
-        """An operation, as a span, and its duration."""
+        """Trace an operation and record its duration.
+
+        Args:
+            resource: The resource that the operation uses.
+            name: The operation name.
+        """
         attributes = {
             "db.system.name": "folkmoot",
             "db.operation.name": f"{resource.type_name}.{name}",
@@ -61,18 +73,18 @@ class OpenTelemetry:
                 self._took.record(time.perf_counter() - begun_s, attributes)
 
     def claimed(self, claim: Claim) -> None:
-        """The wait begins."""
+        """Start timing the wait for a grant."""
         self._since[claim] = time.perf_counter()
 
     def granted(self, claim: Claim) -> None:
-        """The wait is over."""
+        """Record the wait time, and start timing the hold."""
         now_s = time.perf_counter()
         waited_s = now_s - self._since.get(claim, now_s)
         self._since[claim] = now_s
         self._waited.record(waited_s, {"folkmoot.type": claim.resource.type_name})
 
     def ended(self, claim: Claim) -> None:
-        """It is not held any more."""
+        """Record the hold time of a released or lost grant."""
         since_s = self._since.pop(claim, None)
         if since_s is not None and claim.token:
             attributes: dict[str, str | bool] = {

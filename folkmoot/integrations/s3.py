@@ -1,18 +1,16 @@
-"""Fencing for S3: an object that refuses the smaller tokens, by conditional writes.
+"""Fenced writes to S3 objects.
 
     with cluster.lock("report") as held:
         put(boto3.client("s3"), "bucket", "report.pdf", pdf, held)
 
-The token stands in the object's metadata. It is compared, and the object replaced only if it is
-still the one that was compared (`If-Match`): what another process writes in between makes this one
-compare again. The store has to support that, as AWS does.
+The token is stored in the object's metadata. `put()` checks it, writes with `If-Match`, and retries
+if the object changed in between. The store must support conditional writes, as AWS does.
 
-WHAT S3 CANNOT DO. It tells two versions apart by their bytes alone. If bytes come back under a
-greater token, a writer that compared them long ago, and has stood still since, replaces them. So
-EACH TOKEN HAS TO WRITE BYTES OF ITS OWN: let them contain the token. Bytes that another token wrote
-raise UsageError, but only the last VERSIONS are remembered. And an object that is deleted forgets
-its token. Where this does not fit, write each version under a key that has the token in its name,
-and that key into a map, with `fence=held`.
+**Each token must write distinct bytes**, for example by including the token. S3 distinguishes
+versions only by content, so if old content returns under a higher token, a paused writer can
+overwrite it. `put()` detects repeated content only within the last 20 versions. Deleting an object
+also deletes its token. To avoid both limits, put the token in each version's key, and store the
+current key in a map with `fence=held`.
 """
 
 from __future__ import annotations
@@ -20,15 +18,15 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
+from folkmoot import ConditionFailed, Fenced, UsageError
 from folkmoot.core.client.resource import Fence
-from folkmoot.core.errors import ConditionFailed, Fenced, UsageError
 from folkmoot.integrations.fencing import token_of
 
 KEY = "fencing-token"
 EARLIER = "fencing-earlier"
-"""In the metadata: `etag:token` of the versions before this one, the oldest first."""
+"""The metadata key that lists earlier versions as `etag:token`, oldest first."""
 VERSIONS = 20
-"""So many are remembered, the present one among them: S3 takes 2 KB of metadata."""
+"""The number of versions tracked, including the current one. S3 allows 2 KB of metadata."""
 _ETAG_DIGITS = 12
 ATTEMPTS = 20
 _ACCESS = ("SSECustomer", "RequestPayer", "ExpectedBucketOwner")
@@ -38,12 +36,23 @@ _CHANGED = {"412", "PreconditionFailed", "409", "ConditionalRequestConflict"}
 
 
 def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **more: Any) -> None:
-    """Write an object, unless a greater token has written it. `more` goes to `put_object`.
+    """Write an object, unless a higher token has written it.
 
-    `grant` is what is held, or its token. Raises Fenced, ConditionFailed
-    where others keep writing it, and UsageError for bytes that one of the last 20 versions had
-    under another token. Older bytes are written, and NOT protected: see this module's docstring.
-    After these errors nothing was written, unless boto3 has repeated a write whose answer was lost.
+    After the errors below nothing was written, unless boto3 retried a write whose response was
+    lost.
+
+    Args:
+        client: A boto3 S3 client.
+        bucket: The bucket name.
+        key: The object key.
+        body: The content. It must differ from everything that other tokens wrote.
+        grant: A held lock or term, or its fencing token.
+        **more: Further arguments for `put_object`.
+
+    Raises:
+        Fenced: A higher token has written the object.
+        ConditionFailed: Concurrent writes conflicted with all 20 attempts.
+        UsageError: Another token wrote the same content within the last 20 versions.
     """
     from botocore.exceptions import ClientError
 

@@ -1,8 +1,9 @@
-"""A driver for OpenStack's tooz: `get_coordinator("folkmoot://10.0.0.1,10.0.0.2,10.0.0.3", b"me")`.
+"""An OpenStack tooz driver: `get_coordinator("folkmoot://10.0.0.1,10.0.0.2,10.0.0.3", b"me")`.
 
-Locks and leaderships belong to the client's session, and are over with it. A member of a group is a
-key of a map that lives for `membership_timeout` seconds (30) from its last heartbeat: so call
-`heartbeat`, or `start(start_heart=True)`, as with other drivers.
+Without hosts, `folkmoot://` uses `FOLKMOOT_URL` from the environment or from Django's settings.
+
+Locks and leaderships end with the client's session. Group membership expires `membership_timeout`
+seconds after the last heartbeat, so call `heartbeat()` or `start(start_heart=True)`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from tooz import coordination
 from tooz.locking import Lock as ToozLock
 
 import folkmoot.sync
-from folkmoot.core.errors import (
+from folkmoot import (
     ElectionTimeout,
     FolkmootError,
     LockTimeout,
@@ -28,20 +29,19 @@ from folkmoot.core.errors import (
     OperationTimeout,
     UsageError,
 )
+from folkmoot.integrations._url import find_url
 
 T = TypeVar("T")
 
 logger = logging.getLogger("folkmoot.tooz")
 
 MEMBERSHIP_S = 30.0
-"""A member that has not been heard of for so long is none any more."""
+"""The default `membership_timeout`, in seconds."""
 RETRY_S = 1.0
 LOST_MAX = 100
-"""So many grants that a thread has lost, and not released, are remembered."""
+"""The number of lost, unreleased grants that a lock tracks per thread."""
 CONNECT_S = 10.0
-"""`start` raises where no server has answered by then; so do other calls, or after the URL's
-`timeout`, if that is less.
-"""
+"""The timeout of `start()`, in seconds. Other calls use the URL's `timeout` if it is shorter."""
 
 
 def _text(name: bytes | str, errors: str = "strict") -> str:
@@ -61,7 +61,7 @@ def _as_tooz_errors() -> Iterator[None]:
 
 
 class Driver(coordination.CoordinationDriverCachedRunWatchers):
-    """One client of the cluster, as tooz knows it."""
+    """A tooz coordinator. Group methods return a result whose `get()` returns or raises."""
 
     CHARACTERISTICS = (
         coordination.Characteristics.LINEARIZABLE,
@@ -72,7 +72,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
 
     def __init__(self, member_id: bytes, parsed_url: Any, options: dict[str, Any]) -> None:
         super().__init__(member_id, parsed_url, options)
-        self._url = f"folkmoot://{parsed_url.netloc}"
+        self._url = f"folkmoot://{parsed_url.netloc}" if parsed_url.netloc else None
         self._me = _text(member_id)
         self._member_id = self._me.encode()
         timeout = options.get("timeout", [MEMBERSHIP_S])
@@ -84,7 +84,9 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         """Keeps a heartbeat from entering a group again that is being left."""
 
     def _start(self) -> None:
-        self._cluster = folkmoot.sync.open(self._url, name=f"tooz {self._me}")
+        self._cluster = folkmoot.sync.open(
+            find_url(self._url), name=f"tooz {self._me}", require_url=True
+        )
         self._groups = self._cluster.map("tooz/groups")
         try:
             self._cluster.wait_ready(timeout=CONNECT_S)
@@ -100,7 +102,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
     # groups
 
     def create_group(self, group_id: bytes) -> Any:
-        """Make a group. The result raises GroupAlreadyExist."""
+        """Create a group. The result raises `GroupAlreadyExist` if it exists."""
 
         def create() -> None:
             if self._groups.create(_text(group_id), 0, timeout=self._wait_s) is None:
@@ -113,7 +115,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(lambda: [*self._all(self._groups)])
 
     def delete_group(self, group_id: bytes) -> Any:
-        """Delete a group. The result raises GroupNotCreated and GroupNotEmpty."""
+        """Delete a group. The result can raise `GroupNotCreated` or `GroupNotEmpty`."""
 
         def delete() -> None:
             if self._members(group_id).size(timeout=self._wait_s):
@@ -123,7 +125,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(delete)
 
     def join_group(self, group_id: bytes, capabilities: dict[str, Any] | None = None) -> Any:
-        """Join a group. The result raises GroupNotCreated and MemberAlreadyExist."""
+        """Join a group. The result can raise `GroupNotCreated` or `MemberAlreadyExist`."""
 
         def join() -> None:
             if not self._enter(self._members(group_id).create, capabilities):
@@ -134,7 +136,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(join)
 
     def leave_group(self, group_id: bytes) -> Any:
-        """Leave a group. The result raises GroupNotCreated and MemberNotJoined."""
+        """Leave a group. The result can raise `GroupNotCreated` or `MemberNotJoined`."""
 
         def leave() -> None:
             with self._leaving:
@@ -153,7 +155,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(lambda: self._all(self._members(group_id)))
 
     def get_member_capabilities(self, group_id: bytes, member_id: bytes) -> Any:
-        """Return what a member has said of itself."""
+        """Return a member's capabilities."""
 
         def get() -> Any:
             entry = self._members(group_id).entry(_text(member_id), timeout=self._wait_s)
@@ -164,12 +166,12 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(get)
 
     def get_member_info(self, group_id: bytes, member_id: bytes) -> Any:
-        """Return what is known of a member: its capabilities."""
+        """Return a dict with the member's `capabilities`."""
         capabilities = self.get_member_capabilities(group_id, member_id)
         return _result(lambda: {"capabilities": capabilities.get()})
 
     def update_capabilities(self, group_id: bytes, capabilities: dict[str, Any]) -> Any:
-        """Say something else of this member."""
+        """Replace this member's capabilities."""
 
         def update() -> None:
             if not self._enter(self._members(group_id).replace, capabilities):
@@ -179,8 +181,10 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(update)
 
     def heartbeat(self) -> float:
-        """Go on being a member, or be one again if this came too late; return the seconds until it
-        has to be called again.
+        """Renew all group memberships, and rejoin groups where they have expired.
+
+        Returns:
+            The seconds until the next heartbeat is due.
         """
         for group_id in list(self._joined_groups):
             members = self._members_of(group_id)
@@ -215,14 +219,14 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
     # leaders
 
     def run_watchers(self, timeout: float | None = None) -> list[Any]:
-        """Call what watches groups, after an attempt to lead those that have a hook for it."""
+        """Run the group callbacks, then `run_elect_coordinator()`."""
         found: list[Any] = super().run_watchers(timeout=timeout)
         self.run_elect_coordinator()
         return found
 
     @_as_tooz_errors()
     def run_elect_coordinator(self) -> None:
-        """Lead each group that has a hook for that and no leader."""
+        """Become the leader of each leaderless group that has an election callback."""
         for group_id, hooks in list(self._hooks_elected_leader.items()):
             term = self._leading.get(group_id)
             if term is not None and term.held:
@@ -233,7 +237,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
                 hooks.run(coordination.LeaderElected(group_id, self._member_id))
 
     def stand_down_group_leader(self, group_id: bytes) -> bool:
-        """Lead no longer; False where this one does not."""
+        """Resign as a group's leader. Return `False` if this member was not elected."""
         term = self._leading.pop(group_id, None)
         if term is None:
             return False
@@ -252,7 +256,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         return _result(get)
 
     def get_lock(self, name: bytes) -> Lock:
-        """Return the lock of that name."""
+        """Return the lock with this name."""
         text = _text(name, errors="backslashreplace")
         return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{text}"))
 
@@ -267,7 +271,7 @@ class _Acquired:
 
 
 class Lock(ToozLock):
-    """A lock that one holds alone, or several share. Threads may share the object."""
+    """An exclusive or shared tooz lock. Threads may share the object."""
 
     def __init__(self, name: bytes, lock: folkmoot.sync.ReadWriteLock) -> None:
         super().__init__(name)
@@ -278,19 +282,31 @@ class Lock(ToozLock):
 
     @property
     def acquired(self) -> bool:
-        """Whether this object holds it."""
+        """Whether this object holds the lock."""
         with self._changing:
             return any(one.grant.held for one in self._acquired)
 
     def is_still_owner(self) -> bool:
-        """Whether this object holds it."""
+        """Return whether this object holds the lock."""
         return self.acquired
 
     @_as_tooz_errors()
     def acquire(
         self, blocking: bool | float = True, shared: bool = False, timeout: float | None = None
     ) -> bool:
-        """Wait for the lock, for ever or for so many seconds; tell whether it was granted."""
+        """Acquire the lock.
+
+        Args:
+            blocking: Whether to wait, or the maximum number of seconds to wait.
+            shared: Acquire a read lock instead of an exclusive one.
+            timeout: The maximum number of seconds to wait if `blocking` is `True`.
+
+        Returns:
+            Whether the lock was acquired.
+
+        Raises:
+            ToozError: The request is invalid or failed.
+        """
         me = threading.get_ident()
         with self._changing:
             # What this thread has lost, it need not release any more. If it does, that must not
@@ -319,7 +335,7 @@ class Lock(ToozLock):
         return True
 
     def release(self) -> bool:
-        """Give it back; False where this object does not hold it (any more)."""
+        """Release the lock. Return `False` if it was lost or not held."""
         me = threading.get_ident()
         with self._changing:
             # Its own first, also if that is lost: another thread may have the lock by now.
@@ -345,7 +361,7 @@ class Lock(ToozLock):
 
     @_as_tooz_errors()
     def break_(self) -> bool:
-        """Take it from whoever holds it."""
+        """Evict all holders. Return whether there were any."""
         holders = self._lock.describe(timeout=CONNECT_S).holders
         evicted = [self._lock.evict(one.token, timeout=CONNECT_S) for one in holders]
         return any(evicted)

@@ -71,3 +71,8 @@ def test_operations_and_grants_of_a_thread() -> None:
     assert found["folkmoot.grant.wait.duration"] == [(2, {"folkmoot.type": "lock"})]
     held_for = found["folkmoot.grant.hold.duration"]
     assert [(count, one["folkmoot.lost"]) for count, one in held_for] == [(1, False), (1, True)]
+    for scope in METRICS.get_metrics_data().resource_metrics[0].scope_metrics:
+        if scope.scope.name == "folkmoot":
+            assert [one.data.data_points[0].explicit_bounds[0] for one in scope.metrics] == [
+                0.001
+            ] * 3

@@ -6,6 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import celery
+import django.conf
+import pytest
 from celery.schedules import schedule
 
 from folkmoot.integrations.celery import Scheduler
@@ -54,3 +56,30 @@ def test_a_beat_of_the_deployment_before_does_not_have_a_task_sent_twice(tmp_pat
         finally:
             beat.close()
     assert (sent, kept) == ([name], [True, False, True])
+
+
+@pytest.mark.parametrize("first", ["celery", "environment", "django"])
+def test_url_precedence(first, monkeypatch, tmp_path):
+    values = {"FOLKMOOT_URL": str(tmp_path / "from-django")}
+    if first != "django":
+        monkeypatch.setenv("FOLKMOOT_URL", str(tmp_path / "from-environment"))
+    if first == "celery":
+        values["CELERY_FOLKMOOT_URL"] = str(tmp_path / "from-celery")
+    settings = django.conf.LazySettings()
+    settings.configure(**values)
+    monkeypatch.setattr(django.conf, "settings", settings)
+    app = celery.Celery("shop", broker="memory://", set_as_current=False)
+    app.config_from_object("django.conf:settings", namespace="CELERY")
+    beat = Scheduler(app)
+    assert f"from-{first}" in repr(beat._cluster)
+    beat.close()
+
+
+@pytest.mark.parametrize("name", ["bill", "celery.backend_cleanup"])
+def test_backend_cleanup_is_scheduled_unless_overridden(name):
+    app = celery.Celery("shop", broker="memory://", set_as_current=False)
+    app.conf.update(folkmoot_url="memory://", beat_schedule={name: {"task": "own", "schedule": 60}})
+    beat = Scheduler(app)
+    beat.close()
+    assert set(beat.schedule) == {name, "celery.backend_cleanup"}
+    assert beat.schedule[name].task == "own"

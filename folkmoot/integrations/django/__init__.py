@@ -1,10 +1,9 @@
-"""Folkmoot for Django.
+"""A shared cluster, fenced transactions and the `runleader` command for Django.
 
     INSTALLED_APPS = [..., "folkmoot.integrations.django"]
     FOLKMOOT_URL = "folkmoot://10.0.0.1,10.0.0.2,10.0.0.3"
 
-`cluster()` is the cluster of the settings, for views, tasks and commands alike; and `manage.py
-runleader` runs a command on one machine at a time.
+Then, in a view, task or command:
 
     with transaction("account/7"):
         Account.objects.filter(id=7).update(balance=F("balance") - 10)
@@ -12,57 +11,75 @@ runleader` runs a command on one machine at a time.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from functools import cache, partial, wraps
 from typing import Any, ParamSpec, TypeVar
 
 import folkmoot.sync
-from folkmoot.core.errors import LockLost, UsageError
+from folkmoot import LockLost, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.integrations import sql
+from folkmoot.integrations._url import find_url
 from folkmoot.sync.grant import finished_answer
-from folkmoot.url import configured_url
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 
 def cluster() -> folkmoot.sync.Cluster:
-    """Return the cluster that FOLKMOOT_URL names: in the environment, or else in the settings.
+    """Return the cluster at `url()`. Threads share it, and each forked worker has its own session.
 
-    All threads share it; each worker that is forked has a session of its own.
+    Raises:
+        UsageError: The URL is invalid.
     """
     return _open(url())
 
 
 def url() -> str | None:
-    """Return where the cluster is. The environment comes first, so that tests have their own."""
+    """Return `FOLKMOOT_URL` from the environment, or else from the settings, or else `None`.
+
+    Raises:
+        UsageError: The URL is invalid.
+    """
     from django.conf import settings
 
-    return os.environ.get("FOLKMOOT_URL") or getattr(settings, "FOLKMOOT_URL", None)
+    # Unconfigured settings raise here, instead of selecting an in-memory cluster.
+    return find_url() or getattr(settings, "FOLKMOOT_URL", None)
 
 
 @cache
 def _open(url: str | None) -> folkmoot.sync.Cluster:
-    return folkmoot.sync.open(configured_url(url, "FOLKMOOT_URL"))
+    return folkmoot.sync.open(url)
 
 
 def transaction(
     name: str, *, timeout: Duration | None = None, using: str | None = None
 ) -> FencedTransaction:
-    """Hold a lock around a transaction, which is committed unless a later holder has fenced.
+    """Run a fenced database transaction under a lock.
 
-    The table of `folkmoot.integrations.sql` has to be there. Raises as `hold` does, and
-    Fenced: all is rolled back then. Raises RuntimeError in another transaction, which would end
-    after the lock. The hooks of `on_commit` run after the lock was given back.
+    The table `sql.TABLE` must exist. `on_commit` hooks run after the lock is released.
+
+    Args:
+        name: The name of the lock and of its fence row.
+        timeout: The maximum time to wait for the lock. `None` waits indefinitely.
+        using: The database alias.
+
+    Returns:
+        A context manager that yields the grant. It also works as a decorator.
+
+    Raises:
+        LockTimeout: The lock was not acquired in time.
+        LockLost: A call in the block found the lock lost. The transaction is rolled back.
+        Fenced: A later holder has fenced this name. The transaction is rolled back.
+        RuntimeError: Another transaction is open, and would commit after the release.
+        UsageError: The database has `AUTOCOMMIT` off.
     """
     return FencedTransaction(partial(_locked_and_fenced, name, timeout, using))
 
 
 class FencedTransaction:
-    """What `transaction` returns: enter it once, or decorate a function with it."""
+    """The result of `transaction()`: a single-use context manager, or a decorator."""
 
     def __init__(
         self, new_block: Callable[[], AbstractContextManager[folkmoot.sync.Grant]]
@@ -76,7 +93,17 @@ class FencedTransaction:
         self._block.__exit__(*raised)
 
     def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
-        """Give each call a transaction. That of a generator or an `async def` raises UsageError."""
+        """Decorate a function so that each call runs in its own fenced transaction.
+
+        Args:
+            function: A synchronous function.
+
+        Returns:
+            The wrapped function.
+
+        Raises:
+            UsageError: The function is async, or a call returns a generator.
+        """
         from asgiref.sync import iscoroutinefunction  # it knows class-based views, too
 
         if iscoroutinefunction(function):

@@ -14,8 +14,9 @@ import sys
 from typing import Any
 
 import django
-from django.core.management.base import BaseCommand
+from django.core.management.base import BaseCommand, CommandError
 
+from folkmoot import UsageError
 from folkmoot.integrations.django import url
 
 
@@ -34,7 +35,10 @@ class Command(BaseCommand):
         if not command:
             self.stderr.write("Which command? As in: manage.py runleader scheduler run_jobs")
             sys.exit(2)
-        found = url()
+        try:
+            found = url()
+        except UsageError as error:
+            raise CommandError(error, returncode=2) from None
         if not found:
             self.stderr.write("Which cluster? Set FOLKMOOT_URL, in the settings or the environment")
             sys.exit(2)
