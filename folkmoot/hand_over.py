@@ -63,9 +63,9 @@ class HandOver:
         """End the code that is guarded, and offer what it held; return the offer."""
         client = self._client
         if client.enclosing_grants():
-            raise UsageError("hand_over() waits for the code that locks guard: call it outside")
+            raise UsageError("hand_over() waits for all lock blocks to end: call it outside them")
         if client.leaving is not None:
-            raise UsageError("hand_over() was called before, and is under way")
+            raise UsageError("another hand_over() is in progress: wait for it to end")
         await client.wait_ready(self._timeout_s)
         client.leaving, session_id = anyio.Event(), client.session_id
         try:
@@ -100,7 +100,7 @@ class HandOver:
         held = [one for one in claims if one.state in GRANTED]
         kept = [one for one in held if one.kind.outlives_its_client]
         if len({one.resource for one in kept}) > OFFERED_MAX:
-            raise UsageError(f"so many locks are held: {OFFERED_MAX} can be handed over")
+            raise UsageError(f"at most {OFFERED_MAX} locks can be handed over: release some first")
         self._kept = kept
         for claim in held:
             if claim.kind.outlives_its_client:
@@ -117,7 +117,7 @@ class HandOver:
         if late is not None:
             raise OperationTimeout(
                 f"nothing is handed over: the code under {late.title} has not ended in time. Its "
-                "lock is given back when it does, the others now"
+                "lock is released when it ends; the other locks were released"
             )
 
     async def _offer(self, session_id: int) -> str:
@@ -140,7 +140,7 @@ class HandOver:
         for claim in self._kept:
             claim.apply(Input.KEEP_FAILED, Ending(FAILED))
         for claim in self._waiting:
-            text = f"{claim.title} was withdrawn, and can be asked for again"
+            text = f"{claim.title} was withdrawn for a hand-over that failed: request it again"
             claim.decided.set_exception(Unavailable(text))
         assert leaving is not None, "it was set when this began"
         leaving.set()
@@ -152,7 +152,7 @@ class HandOver:
             claim.apply(Input.KEEP_FAILED, Ending(FAILED))
         with anyio.CancelScope(shield=True):
             await self._client.leave()
-        self._end("its locks could not be handed over, and are given back")
+        self._end("its locks could not be handed over, and were released")
 
     def _end(self, why: str) -> None:
         client = self._client
@@ -171,7 +171,7 @@ async def take_over(
     """Take what `hand_over` has offered; return the names of the resources."""
     found = _OFFER.fullmatch(str(offer).strip())
     if found is None:
-        raise UsageError(f"take_over({offer!r:.80}): give what hand_over() gave")
+        raise UsageError(f"take_over({offer!r:.80}): pass the offer string from hand_over()")
     named = int(found[1]), bytes.fromhex(found[2])
     within_ms = round(seconds(within, "within") * 1000)
     return await client.directory.command(Directory.take_over, *named, within_ms, timeout=timeout)

@@ -57,24 +57,25 @@ class _Way:
         proxy = what if isinstance(what, Proxy) else getattr(function, "__self__", None)
         if not isinstance(proxy, Proxy):
             raise UsageError(
-                f"wait_any({what!r}): give locks and the like, or methods: "
-                "wait_any(lock, latch.wait)"
+                f"wait_any({what!r}): pass primitives or their methods: wait_any(lock, latch.wait)"
             )
         if proxy._client is not client:  # noqa: SLF001 - of all proxies
             raise UsageError(f"wait_any({what!r}): this belongs to another cluster object")
         names, more = proxy._waits_by, proxy._ends_with  # noqa: SLF001 - of all proxies
         name = next(iter(names), "") if isinstance(what, Proxy) else function.__name__
         if name not in names:
-            known = ", ".join(f"{type(proxy).__name__}.{one}" for one in names) or "nothing of it"
-            raise UsageError(f"wait_any({what!r}): of several, {known} can be waited for")
+            known = (
+                ", ".join(f"{type(proxy).__name__}.{one}" for one in names) or "other primitives"
+            )
+            raise UsageError(f"wait_any({what!r}): only {known} can be waited for")
         if isinstance(what, partial) and "timeout" in what.keywords:
-            raise UsageError(f"wait_any({what!r}): give one timeout for all, to wait_any")
+            raise UsageError(f"wait_any({what!r}): pass one timeout for all to wait_any")
         wait: Wait = getattr(proxy, name) if isinstance(what, Proxy) else what
         try:
             signature(wait).bind(timeout=None)
         except TypeError as error:
             raise UsageError(
-                f"wait_any({what!r}): {error}: give it with functools.partial"
+                f"wait_any({what!r}): {error}: pass it with functools.partial"
             ) from None
         if name in more:
             begin, end = more[name]
@@ -166,7 +167,7 @@ async def wait_any(
         position, found = race.first
         end = ways[position].end
         return position, found if end is None else await end(found)
-    raise OperationTimeout(f"wait_any(): none of {len(ways)} came in time")
+    raise OperationTimeout(f"wait_any(): none of {len(ways)} was ready within {timeout=}")
 
 
 async def _put_back(found: object) -> None:

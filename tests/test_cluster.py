@@ -196,7 +196,7 @@ async def test_a_corrected_configuration_is_taken_after_a_refused_one() -> None:
             await corrected.command(Shop.reserve, 9)
         assert await corrected.command(Shop.reserve, 1) == 4
         # It exists now: another configuration is passed over, which is said.
-        with pytest.warns(UserWarning, match="'corner'.*passed over") as warned:
+        with pytest.warns(UserWarning, match="'corner'.*is ignored") as warned:
             again = cluster.resource(Shop, "corner", {"stock": 600})
         assert warned[0].filename == __file__
         assert await again.command(Shop.reserve, 1) == 3

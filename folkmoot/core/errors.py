@@ -99,7 +99,7 @@ class ResourceTypeError(CommandError):
     """The name is already used by a resource of another type."""
 
     code = "resource_type"
-    hint = "each name has one type: use it as that type, or take another name"
+    hint = "each name has one type: use it as that type, or choose another name"
 
 
 class ResourceDeleted(CommandError):
@@ -192,7 +192,7 @@ class Deadlock(CommandError):
     """
 
     code = "deadlock"
-    hint = "to take several locks at once is safe: cluster.locks(...)"
+    hint = "acquire several locks together with cluster.locks(...)"
 
 
 class NotHeld(CommandError):

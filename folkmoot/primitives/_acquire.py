@@ -83,7 +83,7 @@ class Acquisition:
         """Open the claim. If anything fails afterwards, the caller must `give_up`."""
         claim = self.claim
         if claim.client.collector is not None:
-            claim.client.check_alone(f"to take {claim.title}")
+            claim.client.check_alone(f"acquiring {claim.title}")
         if claim.kind.is_exclusive and self.timeout_ms != 0 and not CHOICE.get():
             _check_reentry(claim)
         claim.open()

@@ -229,7 +229,7 @@ class Claim(Request):
     async def release(self, outcome: Outcome | None = None) -> None:
         """Release it, and wait for the answer or the end of the session. Shielded."""
         if self.client.collector is not None:
-            self.client.check_alone(f"to give back {self.title} so")
+            self.client.check_alone(f"releasing {self.title} this way")
         if self.status[0] in GRANTED:
             self.apply(Input.RELEASE, None, outcome)
             await self._settle()

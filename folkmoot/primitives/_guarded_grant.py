@@ -243,7 +243,7 @@ class Guarded(Generic[G]):
         """
         obtain, self._obtain = self._obtain, None
         if obtain is None:
-            raise UsageError(f"{self._title} was entered before: make a new one")
+            raise UsageError(f"{self._title} was entered before: create a new one for each block")
         self._grant = await obtain()
         return self._grant
 

@@ -191,7 +191,7 @@ class Held(Proxy):
             return Grant(claim)
         given: object = grant  # whatever its type says
         if not isinstance(given, Grant) or not given.is_of(self._resource):
-            raise UsageError(f"{grant!r} is no grant of {self!r}")
+            raise UsageError(f"{grant!r} is not a grant of {self!r}: pass one that it returned")
         return grant
 
     def _new_claim(self, part: int = 1) -> Claim:

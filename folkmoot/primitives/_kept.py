@@ -104,7 +104,7 @@ class Kept(Generic[V]):
 
     async def __aenter__(self) -> Self:
         if self._request:
-            raise UsageError(f"{self!r} was entered before: make a new one")
+            raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._request, left = next(self._resource.client.numbers), Deadline(self._timeout)
         # A timeout of 0 does not wait for the name, but it does wait for the answer.
         answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
@@ -136,7 +136,7 @@ class Kept(Generic[V]):
         is_named = self.name[-1:] not in ("", "/")  # otherwise the cluster generates a unique name
         member = _Member(resource, self.name if is_named else self, self._args)
         if member.key in requests.keys_of(resource):
-            raise ConditionFailed(f"this client is {self.name!r} already")
+            raise ConditionFailed(f"this client is {self.name!r} already: use another name")
         call = member.call = resource.send(GroupMachine.join, *self._args())
         requests.add(member)
         try:

@@ -139,7 +139,7 @@ class Subscription(Generic[M]):
 
     async def __aenter__(self) -> Self:
         if self._was_entered:
-            raise UsageError(f"{self!r} was entered before: make a new one")
+            raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._was_entered = self._is_open = True
         client, self._request = self._resource.client, _MessagesRequest(self._resource, self)
         client.requests.add(self._request)

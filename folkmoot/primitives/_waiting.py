@@ -79,7 +79,7 @@ class _Wait(Request):
 
     async def run(self, operation: Any, args: Sequence[object], left: Deadline) -> Answer | None:
         """Send `operation(request, *args)` and return its answer, or None at the deadline."""
-        self._client.check_alone(f"to wait for {self._title}")
+        self._client.check_alone(f"waiting for {self._title}")
         requests, left_s = self._client.requests, left.seconds()
         call = self.call = self.resource.send(operation, self.key, *args)
         requests.add(self)

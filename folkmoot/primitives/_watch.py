@@ -306,7 +306,7 @@ class Watch(Generic[C]):
 
     async def __aenter__(self) -> Self:
         if self._number:
-            raise UsageError(f"{self!r} was entered before: make a new one")
+            raise UsageError(f"{self!r} was entered before: create a new one for each block")
         client, self._feed = self._resource.client, feed_of(self._resource)
         self._number = self._feed.join(self)
         self._request = SubscribeRequest(

@@ -121,7 +121,7 @@ class Locks:
     async def __aenter__(self) -> Grants[Grant]:
         """Wait for all of them, at most for the timeout; return the grants by name."""
         if self._stack is not None:
-            raise UsageError(f"{self!r} was entered before: make a new one")
+            raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._stack = AsyncExitStack()
         grants = await self.obtain()
         async with AsyncExitStack() as stack:

@@ -369,7 +369,7 @@ class Guarded(Generic[G]):
         """
         make, self._make = self._make, None
         if make is None:
-            raise UsageError(f"{self._title} was entered before: make a new one")
+            raise UsageError(f"{self._title} was entered before: create a new one for each block")
         self._grant = obtain(self._cluster, self._kind, lambda: make().obtain())
         return self._grant
 

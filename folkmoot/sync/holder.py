@@ -60,9 +60,7 @@ class Holder:
         block, error = self.block, self._grant.error_of_loss()
         if block is not None and error is not None:
             if error.cause not in (CLOSED, "handed over"):  # by this program
-                logger.warning(
-                    "%s; the thread that it guards is told, and cannot be stopped", error
-                )
+                logger.warning("%s; its thread was notified, but cannot be stopped", error)
             for interrupt in tuple(block.calls):
                 interrupt(error)
 

@@ -108,7 +108,7 @@ async def test_one_of_several_comes_and_nothing_else(cluster: Any, join: Join) -
     assert position == 0
     assert (await b.describe()).holder is None
     await held.release()
-    with pytest.raises(folkmoot.UsageError, match="give locks and the like"):
+    with pytest.raises(folkmoot.UsageError, match="pass primitives or their methods"):
         await cluster.wait_any(print)
 
 

@@ -243,14 +243,14 @@ async def test_an_offer_that_is_not_written_down_is_given_back() -> None:
 async def test_wrong_calls() -> None:
     async with clusters(1) as (cluster,):
         for wrong in ("", "1", "1-xyz", "one-00"):
-            with pytest.raises(folkmoot.UsageError, match=r"give what hand_over\(\) gave"):
+            with pytest.raises(folkmoot.UsageError, match=r"pass the offer string from hand_over"):
                 await cluster.take_over(wrong)
         assert await cluster.take_over(f"77-{'0' * 32}") == []
         async with cluster.lock("mine"):
             with pytest.raises(folkmoot.UsageError, match="call it outside"):
                 await leave(cluster)
         async with cluster.hand_over():
-            with pytest.raises(folkmoot.UsageError, match="is under way"):
+            with pytest.raises(folkmoot.UsageError, match="is in progress"):
                 await leave(cluster)
 
 
@@ -326,7 +326,7 @@ async def test_who_waited_is_told_when_nothing_is_handed_over() -> None:
                         await told.wait()
 
         async def wait() -> None:
-            with pytest.raises(folkmoot.Unavailable, match="can be asked for again"):
+            with pytest.raises(folkmoot.Unavailable, match="request it again"):
                 await old.lock("busy").acquire()
             told.set()
 

@@ -344,7 +344,7 @@ async def test_what_is_refused_leaves_things_as_they_were() -> None:
         await jobs.put("film")
         async with jobs.take() as task:
             for operation in (task.fail, task.put_back, ids.next, partial(map_.modify, "k", str)):
-                with pytest.raises(folkmoot.UsageError, match="is no single command"):
+                with pytest.raises(folkmoot.UsageError, match="is not a single command"):
                     async with cluster.transaction() as t:
                         t.do(operation)
         assert await jobs.size() == 0

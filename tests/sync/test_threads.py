@@ -106,7 +106,7 @@ def test_a_body_hears_of_a_lost_lock_in_every_way(
     assert caught.value.__cause__ is None
     thread.this_process().start().logs.flush(10)
     assert "was lost at index" in caplog.text
-    assert "the thread that it guards is told" in caplog.text
+    assert "its thread was notified" in caplog.text
     assert not cluster.map("m").contains("after")
 
 

@@ -298,8 +298,8 @@ class Client:
             elif held != (type_version, config or held[1]):  # who names none takes it as it is
                 is_same_version = held[0] == type_version
                 old, new = (held[1], config) if is_same_version else (held, (type_version, config))
-                text = f"{type_name} {name!r} is held here with {old}; {new} is passed over"
-                warn(f"{text}, as a resource keeps the settings that it was made with")
+                text = f"{type_name} {name!r} is already open with {old}; {new} is ignored"
+                warn(f"{text}, as a resource keeps the settings it was created with")
             return known
         target = self.core.targets.make(name, type_name, type_version, config)
         resource = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
@@ -567,7 +567,7 @@ class Client:
         self.core.stood_still(self._turned_at, stood_s)
         if stood_s >= timeout_s / 3 and self.core.session.owns:
             logger.warning(
-                "the event loop stood still for %.1f s; after %g s locks and leaderships are lost. "
+                "the event loop stalled for %.1f s; after %g s locks and leaderships are lost. "
                 "Either the process was paused, or a call kept the GIL (run it in another "
                 "process), or async code blocked (run it with anyio.to_thread.run_sync)",
                 stood_s,
@@ -688,4 +688,4 @@ class Client:
 
 def _several(what: str) -> UsageError:
     """Say that something is more than one command, and so can be no part of a transaction."""
-    return UsageError(f"{what} is no single command: it cannot be done in a transaction")
+    return UsageError(f"{what} is not a single command: it cannot be done in a transaction")

@@ -602,7 +602,7 @@ class ResourceHandle:
     def _deleted(self) -> ResourceDeleted:
         return ResourceDeleted(
             f"{self.type_name} {self.name!r} was deleted: ask the cluster for it again, "
-            "which uses or makes a new one"
+            "which opens or creates a new one"
         )
 
 

@@ -172,7 +172,7 @@ async def test_a_resource_is_shared_while_somebody_holds_it() -> None:
 async def test_one_name_with_two_configurations_in_one_client_is_a_warning() -> None:
     async with pair() as (client, _):
         resource = counter(client)
-        with pytest.warns(UserWarning, match="held here"):
+        with pytest.warns(UserWarning, match="already open"):
             assert client.resource("n", "counter", config={"high": 9}) is resource
 
 

@@ -277,7 +277,7 @@ def test_an_event_loop_that_stood_still_is_told_once_with_the_duration(
 
     trio.run(main, clock=clock)
     (message,) = caplog.messages
-    assert "stood still for 1." in message
+    assert "stalled for 1." in message
     assert "anyio.to_thread" in message
 
 

@@ -1047,3 +1047,14 @@ def test_small_reads_of_many_parts_do_not_share_a_frame() -> None:
         client.core.read(query)
     client.turn()
     assert len(client.frames(FrameType.READ)) == 2
+
+
+def test_a_session_that_was_never_reported_as_connected_expires_once_it_has_answers() -> None:
+    """Any answer may be a grant, so the local deadline applies even on a very slow link."""
+    client = Driver().ready()
+    client.core.session.announced, client.core.state = False, ConnectionState.SUSPENDED
+    client.do(client.target())
+    client.now += 2.2  # beyond two thirds of the timeout
+    client.results(1, 20, [5, 1, None])
+    client.wait(0.6)
+    assert client.core.state is ConnectionState.EXPIRED
