@@ -417,6 +417,10 @@ class GrantQueue:
         claim.ttl_ms = ttl_ms
         context.set_deadline(_holding_key(claim), context.time + ttl_ms)
 
+    def add_ttl(self, context: Context, claim: Claim, ttl_ms: int) -> None:
+        """Add to a holder's remaining time. A claim without a TTL stays unlimited."""
+        context.postpone_deadline(_holding_key(claim), ttl_ms)
+
     def reduce(self, claim: Claim, part: int) -> None:
         """Let who holds keep only this part, which is a smaller one."""
         self.held -= claim.part - part

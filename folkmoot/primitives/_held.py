@@ -164,24 +164,30 @@ class Held(Proxy):
         await self._grant(grant).release()
 
     async def extend(
-        self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
-        """Replace a grant's TTL.
+        """Replace a grant's TTL, or add to it.
 
         Args:
             grant: The grant, or `None` for the one that the calling task acquired.
             ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
         """
         grant = self._grant(grant)
         grant.check()
-        await self._resource.command(
-            HeldMachine.extend, grant.token, time_to_live(ttl), timeout=timeout
-        )
+        operation = HeldMachine.folkmoot_add_ttl if add else HeldMachine.extend
+        await self._resource.command(operation, grant.token, time_to_live(ttl), timeout=timeout)
 
     def _grant(self, grant: Grant | None) -> Grant:
         if grant is None:

@@ -7,6 +7,7 @@ entry the next in the queue are granted what is free then, so a hand-off is one 
 with thousands of resources open, the machine hears some batches later.) Tokens strictly increase.
 
     commands   release(token)     withdraw(request)     extend(token, ttl_ms)     (un)subscribe
+               folkmoot_add_ttl(token, ttl_ms)
                A subclass adds what claims a part, and what takes it from its holder.
     events     to a claim's owner: see `_grant_queue.py`; to subscribers:
                granted [PARTY, ...]
@@ -255,11 +256,32 @@ class HeldMachine(WatchedMachine):
         Raises:
             NotHeld: The session holds no grant with this token.
         """
+        claim = self.__extendable(context, token)
+        context.accept()
+        self._grants.extend(context, claim, ttl_ms)
+
+    @command
+    @frees
+    def folkmoot_add_ttl(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
+        """Add to a grant's TTL, if it has one. The prefix avoids the names of subclasses.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            ttl_ms: The time to add.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
+        claim = self.__extendable(context, token)
+        context.accept()
+        self._grants.add_ttl(context, claim, ttl_ms)
+
+    def __extendable(self, context: Context, token: int) -> Claim:
         claim = self._held(context, token)
         if claim.until is not None:
             raise NotHeld(f"the holder of token {token} was asked to give it back")
-        context.accept()
-        self._grants.extend(context, claim, ttl_ms)
+        return claim
 
     def on_deadline(self, context: Context, key: str) -> None:
         """End a claim whose timeout ran out, ask a holder to go, or go on granting."""

@@ -78,7 +78,7 @@ class Barrier(Waiting):
     async def wait(self, *, timeout: Duration | None = None) -> int:
         """Wait until all parties have arrived.
 
-        A party that is cancelled, times out or loses its session no longer counts. The others keep
+        A party that gives up, times out or loses its session no longer counts. The others keep
         waiting.
 
         Args:

@@ -95,7 +95,7 @@ class DoubleBarrier(Waiting):
     async def enter(self, *, timeout: Duration | None = None) -> None:
         """Wait until all parties have arrived, then enter.
 
-        A party that is cancelled or times out no longer counts. One that arrives while others are
+        A party that gives up or times out no longer counts. One that arrives while others are
         inside waits for the next round.
 
         Args:

@@ -767,20 +767,27 @@ class Lock(Entered[_lock.Lock]):
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
-        self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
-        """Replace a grant's TTL.
+        """Replace a grant's TTL, or add to it.
 
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
         """
-        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
+        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
 
 @instead(
@@ -973,20 +980,27 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
-        self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
-        """Replace a grant's TTL.
+        """Replace a grant's TTL, or add to it.
 
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
         """
-        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
+        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
 
 @instead(
@@ -1142,20 +1156,27 @@ class Semaphore(Entered[_semaphore.Semaphore]):
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
-        self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
-        """Replace a grant's TTL.
+        """Replace a grant's TTL, or add to it.
 
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
         """
-        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
+        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
     def evict(self, token: int, *, timeout: Duration | None = None) -> bool:
         """Forcibly end a grant.
@@ -1671,8 +1692,8 @@ class Barrier(Proxy[_barrier.Barrier]):
     def wait(self, *, timeout: Duration | None = None) -> int:
         """Wait until all parties have arrived.
 
-        A party that is interrupted, times out or loses its session no longer counts. The others
-        keep waiting.
+        A party that gives up, times out or loses its session no longer counts. The others keep
+        waiting.
 
         Args:
             timeout: Seconds to wait. `None` means no limit.
@@ -1737,7 +1758,7 @@ class DoubleBarrier(Proxy[_double_barrier.DoubleBarrier]):
     def enter(self, *, timeout: Duration | None = None) -> None:
         """Wait until all parties have arrived, then enter.
 
-        A party that is interrupted or times out no longer counts. One that arrives while others are
+        A party that gives up or times out no longer counts. One that arrives while others are
         inside waits for the next round.
 
         Args:
@@ -2623,20 +2644,27 @@ class Schedule(Proxy[_schedule.Schedule]):
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
 
     def extend(
-        self, grant: Grant | None, ttl: Duration, *, timeout: Duration | None = None
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
-        """Replace a grant's TTL.
+        """Replace a grant's TTL, or add to it.
 
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Raises:
             NotHeld: The grant is no longer held.
             GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
         """
-        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, timeout=timeout))
+        self._run(lambda: self._async.extend(counterpart_of(grant), ttl, add=add, timeout=timeout))
 
 
 @instead(

@@ -268,6 +268,11 @@ class MachineHarness:
         Deadlines().set(0, key, time)  # raises as on a server
         self.deadlines[key] = time
 
+    def postpone_deadline(self, key: str, milliseconds: int) -> None:
+        """Move a deadline later, if it exists."""
+        if key in self.deadlines:
+            self.set_deadline(key, self.deadlines[key] + milliseconds)
+
     def clear_deadline(self, key: str) -> None:
         """Forget one."""
         self.deadlines.pop(key, None)

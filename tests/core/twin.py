@@ -95,6 +95,9 @@ class Twin:
     def set_deadline(self, key: str, time: int) -> None:
         self.deadlines[self.resource, key] = max(0, time)
 
+    def postpone_deadline(self, key: str, milliseconds: int) -> None:
+        raise AssertionError("Scratch postpones no deadlines")
+
     def clear_deadline(self, key: str) -> None:
         self.deadlines.pop((self.resource, key), None)
 

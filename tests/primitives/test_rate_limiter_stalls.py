@@ -1,6 +1,7 @@
 """Rate limiter waiters that wake late."""
 
 from itertools import pairwise
+from unittest.mock import AsyncMock
 
 import anyio
 import pytest
@@ -61,3 +62,12 @@ def test_new_reservation_uses_the_remaining_timeout(timeout, passing):
 def test_delay_shorter_than_the_interval_keeps_the_reservation():
     passed, _ = run_waiters(3, [(1.9, 1)], per=10)
     assert passed == pytest.approx([0, 2.9, 4], abs=0.1)
+
+
+@pytest.mark.anyio
+async def test_waiter_that_is_always_late_is_not_starved(monkeypatch):
+    sleep = AsyncMock(side_effect=[0.3] * 10)
+    monkeypatch.setattr(folkmoot.RateLimiter, "_sleep", sleep)
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.rate_limiter("r", rate=100).acquire()
+    assert sleep.await_count == 3

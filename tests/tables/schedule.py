@@ -17,6 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("begin", [number, number + random.randrange(3)])] * 2,
         *[("release", [number])] * 2,
         ("extend", [number, 9]),
+        ("folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *SUBSCRIBE,
     ]
@@ -52,9 +53,10 @@ class StopWorking(Exception):
 
 TABLE = Table(
     operations=operations,
-    frees={"begin", "release", "extend", "withdraw", "unsubscribe"},
+    frees={"folkmoot_add_ttl", "begin", "release", "extend", "withdraw", "unsubscribe"},
     filling=[("fire", [1, int, True])],
     idle=[
+        ("folkmoot_add_ttl", [1, 9]),
         ("fire", [1, 0]),
         ("begin", [1, 1]),
         ("forget", []),

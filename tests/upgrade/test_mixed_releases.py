@@ -92,6 +92,13 @@ async def transfer(servers, node_id):
             await anyio.sleep(0.1)
 
 
+async def add_ttl(server):
+    async with folkmoot.open(f"folkmoot://{server.member.client_address}") as cluster:
+        lock = cluster.lock("extended")
+        async with lock.hold(ttl=60) as held:
+            await lock.extend(held, 1, add=True)
+
+
 async def test_old_client_uses_every_primitive(release, old_environment, tmp_path):
     with local_cluster(nodes=1, port=0, machines=["tests.upgrade.old_data:Tally"]) as servers:
         servers.start()
@@ -130,6 +137,9 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment)
                 for leader in (1, 3):  # while the cluster is mixed, a new and an old server
                     await transfer(servers, leader)
                     await advance()
+                    if server is not servers.servers[-1]:
+                        with pytest.raises(folkmoot.BadCommand, match="add_ttl"):
+                            await add_ttl(servers.servers[leader - 1])
             await client.stdin.aclose()
             counts = json.loads(await output.receive_until(b"\n", 1000))
         for server in servers.servers:
@@ -140,4 +150,5 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment)
                 assert await cluster.map("fenced").size() == counts["lock"]
                 assert await cluster.queue("queue").size() == 0
                 assert await cluster.value("done").get()
+            await add_ttl(server)
             assert "Traceback" not in server.log_path.read_text()

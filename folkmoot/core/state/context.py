@@ -436,6 +436,12 @@ class EntryContext(ReadContext):
         self.effect = self.index
         self._deadlines.set(self.resource.id, key, time)
 
+    def postpone_deadline(self, key: str, milliseconds: int) -> None:
+        """Move the deadline of a key later, if it has one."""
+        time = self._deadlines.get(self.resource.id, key)
+        if time is not None:
+            self.set_deadline(key, time + milliseconds)
+
     def clear_deadline(self, key: str) -> None:
         """Forget the deadline of a key."""
         self.effect = self.index

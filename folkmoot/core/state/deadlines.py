@@ -81,6 +81,10 @@ class Deadlines:
         times[key] = time
         self._add((time, resource_id, key))
 
+    def get(self, resource_id: int, key: str) -> int | None:
+        """Return the deadline of a key, if it has one."""
+        return self._times.get(resource_id, {}).get(key)
+
     def clear(self, resource_id: int, key: str) -> None:
         """Forget the deadline of a key, if it has one."""
         if type(key) is not str:

@@ -205,6 +205,15 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def postpone_deadline(self, key: str, milliseconds: int) -> None:
+        """Move a deadline later, if it exists.
+
+        Args:
+            key: The deadline's key.
+            milliseconds: The log time to add.
+        """
+        ...
+
     def clear_deadline(self, key: str) -> None:
         """Cancel a deadline, if it exists.
 

@@ -27,6 +27,7 @@ class MachineContext:
         "is_overdue",
         "lives",
         "note",
+        "postpone_deadline",
         "publish",
         "restate",
         "retain",
@@ -52,6 +53,7 @@ class MachineContext:
         self.note = entry.note
         self.publish = entry.publish
         self.set_deadline = entry.set_deadline
+        self.postpone_deadline = entry.postpone_deadline
         self.clear_deadline = entry.clear_deadline
         self.clear_deadlines = entry.clear_deadlines
         self.retain = entry.retain

@@ -138,7 +138,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
 
 
 def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
-    for call in resource.effective(FENCED, "extend", "proclaim", "begin"):
+    for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", "begin"):
         if call.args[0] in claims:
             part.add(call, _holds, call.args[0])
     # An heir is listed as the holder before one of its tasks has claimed the grant.
