@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from folkmoot.core import real_time
 from folkmoot.transport.backend import running_backend
 
 _NOTICEABLE_S = 0.05
@@ -52,14 +53,19 @@ def _is_uvloop(loop: object) -> bool:
 def loop_clock(suspended: Callable[[], float] = SUSPENDED) -> Callable[[], float]:
     """Return the clock of the running event loop. Raises UsageError where none runs.
 
+    A frozen clock is bypassed: the servers would expire the session regardless.
     Its values compare with one another only, not with `anyio.current_time`.
     """
+    is_real = real_time.has_default_clock()
+    clock: Callable[[], float]
     if running_backend() == "asyncio":
         loop = asyncio.get_running_loop()
-        is_real = type(loop).time is asyncio.BaseEventLoop.time or _is_uvloop(loop)
-        if suspended is SUSPENDED and is_real and hasattr(time, "CLOCK_BOOTTIME"):
-            return partial(time.clock_gettime, time.CLOCK_BOOTTIME)  # the same, in one call
         clock = loop.time
+        is_real = is_real or clock is real_time.monotonic or _is_uvloop(loop)
     else:
         clock = sys.modules["trio"].lowlevel.current_clock().current_time
+    if suspended is SUSPENDED and is_real:
+        if hasattr(time, "CLOCK_BOOTTIME"):
+            return partial(time.clock_gettime, time.CLOCK_BOOTTIME)  # the same, in one call
+        return real_time.monotonic
     return lambda: clock() + suspended()

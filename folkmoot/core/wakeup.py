@@ -29,6 +29,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import UsageError
 from folkmoot.transport.backend import running_backend
 
@@ -178,19 +179,20 @@ class _AsyncioWakeup(Wakeup):
     the timer alone, and a timer that finds the deadline moved goes to sleep again until then.
     """
 
-    __slots__ = ("_deadline", "_loop", "_timer", "_timer_at")
+    __slots__ = ("_deadline", "_loop", "_now", "_timer", "_timer_at")
 
     def __init__(self) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
+        self._now = real_time.monotonic if real_time.has_default_clock() else self._loop.time
         self._deadline = self._timer_at = math.inf
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | real_time.ThreadTimer | None = None
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         if self._is_set or (timeout_s is not None and timeout_s <= 0):
             await asyncio.sleep(0)
         else:
-            self._deadline = math.inf if timeout_s is None else self._loop.time() + timeout_s
+            self._deadline = math.inf if timeout_s is None else self._now() + timeout_s
             if self._parked is not None:
                 self._check_alone()
             if self._deadline < self._timer_at:
@@ -214,13 +216,18 @@ class _AsyncioWakeup(Wakeup):
         if self._timer is not None:
             self._timer.cancel()
         self._timer_at = self._deadline
-        self._timer = self._loop.call_at(self._deadline, self._on_timer)
+        if self._now is not real_time.monotonic:
+            self._timer = self._loop.call_at(self._deadline, self._on_timer)
+        elif real_time.is_frozen():
+            self._timer = real_time.ThreadTimer(self._deadline - self._now(), self._on_timer)
+        else:
+            self._timer = self._loop.call_later(self._deadline - self._now(), self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer, self._timer_at = None, math.inf
         if self._parked is None or self._deadline == math.inf:
             return
-        if self._loop.time() + _CLOCK_GRAIN_S < self._deadline:
+        if self._now() + _CLOCK_GRAIN_S < self._deadline:
             self._arm()
         elif not self._parked.done():
             self._parked.set_result(None)
@@ -271,8 +278,9 @@ class _TrioWakeup(Wakeup):
         else:
             self._check_alone()
             slot = self._parked = _TrioSlot()
+            timers = real_time if real_time.is_frozen() else self._trio  # anyio's scope is slower
             try:
-                with self._trio.move_on_after(math.inf if timeout_s is None else timeout_s):
+                with timers.move_on_after(math.inf if timeout_s is None else timeout_s):
                     await slot.wait()
             finally:
                 self._parked = None

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 import anyio
 
+from folkmoot.core import real_time
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import UsageError
 from folkmoot.transport.backend import caller
@@ -64,4 +65,4 @@ async def back_off(resource: ResourceHandle, failures: int, begun: float, left: 
     longest_s = (anyio.current_time() - begun) * 2 ** min(failures, _DOUBLINGS_MAX)
     pause_s = resource.client.random.uniform(0, longest_s)
     rest_s = left.seconds()
-    await anyio.sleep(pause_s if rest_s is None else min(pause_s, rest_s))
+    await real_time.sleep(pause_s if rest_s is None else min(pause_s, rest_s))

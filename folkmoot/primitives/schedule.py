@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol, Unpack
 import anyio
 import attrs
 
+from folkmoot.core import real_time
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import (
     ConditionFailed,
@@ -154,7 +155,7 @@ class Schedule(Held):
                 pass  # the job before runs
             except ConditionFailed as error:
                 if error.data < round(due * 1000):  # it is not known yet whether a job runs
-                    await anyio.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
+                    await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
                     continue
                 self._warn_of_clock(error.data / 1000, when.now())
             except FolkmootError as error:

@@ -13,7 +13,8 @@ from folkmoot.primitives._guarded_grant import Grant, claim_of
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import open_sessions
-from folkmoot.sync.thread import Caller, before_the_end, this_caller, this_process
+from folkmoot.sync.shutdown import before_the_end
+from folkmoot.sync.thread import Caller, this_caller, this_process
 
 logger = loggers.general
 

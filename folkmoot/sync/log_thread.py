@@ -1,4 +1,4 @@
-"""What the event loop logs is handed to the application's handlers by another thread.
+"""What the event loop logs is handed to the application's handlers outside the loop.
 
 A handler has a lock. A thread that holds it may wait for the event loop: the handler itself makes a
 call, or a signal's handler calls `close()` amid a line. If the loop then logged, both would wait
@@ -8,15 +8,21 @@ for ever. A handler that is only slow would cost the sessions their locks.
 from __future__ import annotations
 
 import logging
-import threading
+import os
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from queue import SimpleQueue
 
-from folkmoot.core import loggers
+from folkmoot.core import loggers, native
+from folkmoot.sync.host import Gate, Host
 
 WAITING_MAX = 10_000
 """So many records wait for handlers that are stuck; more are dropped."""
+LOG_WITHIN_S = 0.5
+"""How long an exit or a fork waits for handlers."""
+_LOGGERS = (*loggers.ALL, loggers.event_loop)
+"""All that the event loop uses. A filter does not apply to a logger's children."""
+_NAME = "folkmoot.sync logs"
 
 
 def _is_enabled(logger: logging.Logger, level: int) -> bool:
@@ -27,46 +33,115 @@ def _is_enabled(logger: logging.Logger, level: int) -> bool:
     return not is_off and level >= logger.getEffectiveLevel()
 
 
-class LogThread(logging.Filter):
-    """Takes the records that are logged where `is_in_loop()` holds, and has them handled."""
+class LogForwarder(logging.Filter, ABC):
+    """Queues the records that are logged in the event loop, to be handled in order elsewhere."""
 
-    def __init__(self, is_in_loop: Callable[[], bool]) -> None:
+    def __init__(self, host: Host, is_in_loop: Callable[[], bool]) -> None:
         super().__init__()
+        self._host = host
         self._is_in_loop = is_in_loop
-        self._waiting: SimpleQueue[logging.LogRecord | threading.Event] = SimpleQueue()
-        self._flushed: threading.Event | None = None
-        threading.Thread(target=self._run, name="folkmoot.sync logs", daemon=True).start()
-        for logger in loggers.ALL:  # a filter does not apply to a logger's children
-            logger.addFilter(self)
-            vars(logger)["isEnabledFor"] = partial(_is_enabled, logger)
+        self._process = os.getpid()
+        self._waiting = native.SimpleQueue[Callable[[], None] | None]()
+        self._is_flushing = False
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Let those of other threads pass."""
-        if not self._is_in_loop():
+        """Let the records of other threads pass."""
+        if not self._is_in_loop() or self._process != os.getpid():
             return True
         if self._waiting.qsize() < WAITING_MAX:
-            self._waiting.put(record)
+            self._put(partial(_handle, record))
         return False
 
     def flush(self, timeout_s: float) -> None:
-        """Wait until all that was logged so far is handled, at most for so long; not at all for
-        a handler that is still at what the last wait was for.
-        """
-        if self._flushed is None or self._flushed.is_set():
-            self._flushed = done = threading.Event()
-            self._waiting.put(done)
-            done.wait(timeout_s)
+        """Wait for the queued records, unless a handler is still stuck since the last flush."""
+        self._flush(self._host.new_gate(), timeout_s)
+
+    def close(self, timeout_s: float) -> None:
+        """Flush and stop, once the event loop has ended."""
+        if timeout_s:
+            self.flush(timeout_s)
+        self._put(None)
+        for logger in _LOGGERS:
+            logger.removeFilter(self)
+
+    @abstractmethod
+    def before_fork(self) -> None:
+        """Keep the child from inheriting a stream that a handler has locked."""
+
+    def _put(self, job: Callable[[], None] | None) -> None:
+        self._waiting.put(job)
+
+    def _flush(self, gate: Gate, timeout_s: float) -> None:
+        def flushed() -> None:
+            self._is_flushing = False
+            gate.release()
+
+        if not self._is_flushing:
+            self._is_flushing = True
+            self._put(flushed)
+            gate.acquire(timeout=timeout_s)
+
+    def _run_next(self) -> bool:
+        """Run one job. A variable in the calling loop would keep a record's frames alive."""
+        job = self._waiting.get()
+        if job is not None:
+            job()
+        return job is not None
+
+
+class LogThread(LogForwarder):
+    """Calls the handlers in a thread."""
+
+    def __init__(self, host: Host, is_in_loop: Callable[[], bool]) -> None:
+        super().__init__(host, is_in_loop)
+        native.new_thread(self._run, _NAME).start()
+
+    def before_fork(self) -> None:
+        """Wait for the handlers."""
+        self._flush(native.closed_lock(), LOG_WITHIN_S)
 
     def _run(self) -> None:
-        while True:
-            self._handle(self._waiting.get())  # a local name would keep a record's frames alive
+        while self._run_next():
+            pass
 
-    @staticmethod
-    def _handle(record: logging.LogRecord | threading.Event) -> None:
-        if isinstance(record, threading.Event):
-            record.set()
+
+class LogGreenlet(LogForwarder):
+    """Calls the handlers in a greenlet of the application's hub, which owns their sockets."""
+
+    def __init__(self, host: Host, is_in_loop: Callable[[], bool]) -> None:
+        super().__init__(host, is_in_loop)
+        self._start = host.starter(self._drain, _NAME)
+        self._is_draining = False
+
+    def before_fork(self) -> None:
+        """Do nothing: unlike a thread, a greenlet continues in the child."""
+
+    def _put(self, job: Callable[[], None] | None) -> None:
+        super()._put(job)
+        self._start()
+
+    def _drain(self) -> None:
+        if self._is_draining:
             return
+        self._is_draining = True
         try:
-            logging.getLogger(record.name).handle(record)
-        except (Exception, SystemExit):  # noqa: BLE001 - of a handler or filter; the next record
-            logging.Handler().handleError(record)
+            while not self._waiting.empty() and self._process == os.getpid():
+                self._run_next()
+        finally:
+            self._is_draining = False
+
+
+def forward_logs(host: Host, is_in_loop: Callable[[], bool]) -> LogForwarder:
+    """Start forwarding the records that are logged while `is_in_loop()` is true."""
+    forwarder = (LogGreenlet if host.starts_greenlets else LogThread)(host, is_in_loop)
+    for logger in _LOGGERS:
+        logger.addFilter(forwarder)
+        vars(logger)["isEnabledFor"] = partial(_is_enabled, logger)
+    return forwarder
+
+
+def _handle(record: logging.LogRecord) -> None:
+    try:
+        logging.getLogger(record.name).handle(record)
+    except (Exception, SystemExit):  # noqa: BLE001 - of a handler or filter; the next record
+        logging.Handler().handleError(record)

@@ -6,9 +6,19 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from folkmoot.core import native
+from folkmoot.sync.host import Gate
+from folkmoot.sync.process import this_process
+
+if TYPE_CHECKING:
+    from threading import Event
+else:  # the methods that gevent's class adds would not work
+    Event = native.original(threading, "Event")
 
 
-class Lost(threading.Event):
+class Lost(Event):
     """A `threading.Event` that has no lock which its users share.
 
     The usual one has. A signal's handler that runs while `wait` holds it, and calls the cluster,
@@ -19,7 +29,7 @@ class Lost(threading.Event):
         self._is_lost = is_lost
         """Reads the clock: after a pause, the holder may run before the loop sets the flag."""
         self._flag = False
-        self._gates: set[threading.Lock] = set()
+        self._gates: set[Gate] = set()
         """One for each thread that waits."""
         self._callbacks: deque[Callable[[], object]] = deque()
 
@@ -39,12 +49,11 @@ class Lost(threading.Event):
                 self._gates.pop().release()
         with suppress(IndexError):
             while True:
-                _start(self._callbacks.popleft())
+                self._callbacks.popleft()()
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait until it is set, at most for so many seconds; say whether it is."""
-        gate = threading.Lock()
-        gate.acquire()
+        gate = this_process().host.new_gate()
         try:
             self._gates.add(gate)  # before the look at the flag: `set` sees it, or was before
             if not self.is_set():
@@ -54,12 +63,7 @@ class Lost(threading.Event):
         return self._flag or self._is_lost()
 
     def add(self, callback: Callable[[], object]) -> None:
-        """Call this in a thread of its own once it is set; now, if it is."""
-        self._callbacks.append(callback)
+        """Call this in a new thread or greenlet once it is set; now, if it is."""
+        self._callbacks.append(this_process().host.starter(callback, "folkmoot on_lost"))
         if self._flag:
             self.set()
-
-
-def _start(callback: Callable[[], object]) -> None:
-    with suppress(RuntimeError):  # the program ends: there are no new threads any more
-        threading.Thread(target=callback, name="folkmoot on_lost", daemon=True).start()

@@ -71,7 +71,7 @@ def test_a_program_that_ends_gives_back_what_it_held(
 
 DAEMON = """
     import atexit, threading
-    end = folkmoot.sync.thread._end
+    end = folkmoot.sync.shutdown._end
     atexit.unregister(end)
     atexit.register(lambda: {later})  # after the sessions were closed, as what ends last is first
     atexit.register(end)
@@ -235,9 +235,9 @@ def test_the_end_of_the_program_may_join_a_daemon_thread(url: str, waits: str) -
     """Reproduces a program that never ended: a daemon held the lock of a logging handler."""
     text = f"""
         import atexit, threading
-        atexit.unregister(folkmoot.sync.thread._end)
+        atexit.unregister(folkmoot.sync.shutdown._end)
         atexit.register(lambda: (worker.join(), print("joined")))
-        atexit.register(folkmoot.sync.thread._end)
+        atexit.register(folkmoot.sync.shutdown._end)
 
         def take_a_lock():
             while True:
@@ -379,6 +379,30 @@ def test_so_has_a_fork_of_which_python_was_not_told(url: str) -> None:
             os.wait()
     """
     assert output_of(text, url) == "False 1\n"
+
+
+def test_a_child_forked_in_a_thread_exits_after_its_last_thread(url):
+    text = """
+        import threading, time
+        lock = cluster.lock("forked in a thread")
+        lock.describe()
+
+        def outlive(held):
+            time.sleep(0.3)
+            print("still held:", held.held, flush=True)
+
+        def fork():
+            if os.fork():
+                print("status:", os.wait()[1], "holder:", lock.describe().holder)
+            else:
+                threading.Thread(target=outlive, args=(lock.acquire(),)).start()
+
+        thread = threading.Thread(target=fork)
+        thread.start()
+        thread.join()
+    """
+    expected = "still held: True\nstatus: 0 holder: None\n"
+    assert output_of(text, url.replace("127.0.0.1", "localhost")) == expected
 
 
 def test_a_fork_that_has_run_its_parents_body_hears_of_it(url: str) -> None:
@@ -583,18 +607,21 @@ def test_a_fork_exits_from_within_its_parents_with(url: str, entered: str) -> No
     assert output_of(text, url) == "0\n"
 
 
-def test_a_handler_may_use_the_cluster_while_logging_is_configured() -> None:
+@pytest.mark.parametrize("flags", [(), ("-X", "dev")], ids=["default", "dev"])
+@pytest.mark.parametrize("kind", ["memory", "tcp"])
+def test_a_handler_may_use_the_cluster_while_logging_is_configured(url, kind, flags) -> None:
     """Reproduces a hang: `dictConfig` holds a lock that the event loop needs."""
     program = """if True:
-        import logging.config, folkmoot.sync
-        cluster = folkmoot.sync.open("memory://")
+        import logging.config, os, sys, folkmoot.sync
+        cluster = folkmoot.sync.open(sys.argv[1])
         def handler():
             logging.getLogger("other").setLevel("INFO")  # which empties the caches of all loggers
-            print(cluster.counter("starts").add(1))
+            print(cluster.counter(f"starts/{os.getpid()}").add(1))
             return logging.NullHandler()
         logging.config.dictConfig({"version": 1, "handlers": {"mine": {"()": handler}}})
     """
-    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=30) == "1\n"
+    command = [sys.executable, *flags, "-c", program, url if kind == "tcp" else "memory://"]
+    assert subprocess.check_output(command, text=True, timeout=30) == "1\n"
 
 
 def test_a_call_leaves_nothing_to_the_garbage_collector() -> None:

@@ -24,7 +24,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync import process, shutdown, thread
 from folkmoot.sync.lost import Lost
 
 
@@ -354,9 +354,9 @@ def test_no_handler_is_at_work_while_a_fork_is_made(cluster: folkmoot.sync.Clust
 
     with mock.patch.object(logging.getLogger("folkmoot"), "callHandlers", slowly):
         cluster.run(log)
-        thread._before_fork()
+        process._before_fork()
         count = len(handled)
-        thread._after_fork()
+        process._after_fork()
     assert count == 20
 
 
@@ -375,8 +375,9 @@ def test_a_handler_that_is_stuck_is_waited_for_once(cluster: folkmoot.sync.Clust
         logs.flush(0)
         logs.flush(3600)
         goes_on.set()
-        assert logs._flushed is not None
-        logs._flushed.wait()
+        drained = threading.Event()
+        logs._put(drained.set)
+        assert drained.wait(10)
 
 
 @pytest.mark.parametrize("disabled_to", [logging.NOTSET, logging.WARNING])
@@ -473,8 +474,8 @@ def test_multiprocessing_may_still_be_loading(monkeypatch: pytest.MonkeyPatch) -
     vars(whole)["Finalize"] = lambda *args, exitpriority: ended.append(args)
     vars(whole)["register_after_fork"] = lambda *_: None
     monkeypatch.setitem(sys.modules, "billiard.util", half)
-    monkeypatch.setattr(thread, "import_module", lambda name: whole if "b" in name else half)
-    thread._end_with_multiprocessing()
+    monkeypatch.setattr(shutdown, "import_module", lambda name: whole if "b" in name else half)
+    shutdown._end_with_multiprocessing()
     assert len(ended) == 1
 
 

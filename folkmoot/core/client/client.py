@@ -27,7 +27,7 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core import loggers
+from folkmoot.core import loggers, real_time
 from folkmoot.core.choice import numbers
 from folkmoot.core.client.blocks import MultiMap, TaskBlocks
 from folkmoot.core.client.connections import Connections
@@ -220,7 +220,7 @@ class Client:
             self._running = False
             self.core.close(self._now(), hurried=hurried)
             self._wakeup.set()
-            with anyio.move_on_after(CLOSE_TIMEOUT_S, shield=True):
+            with real_time.move_on_after(CLOSE_TIMEOUT_S, shield=True):
                 await self._closed.wait()
 
     def end(self, cause: str) -> None:
@@ -333,7 +333,7 @@ class Client:
 
     async def sleep(self, duration_s: float) -> None:
         """Sleep, but raise ClosedError once the client is closed: nothing else wakes a thread."""
-        with anyio.move_on_after(duration_s):
+        with real_time.move_on_after(duration_s):
             async with self.states() as changes:
                 async for _ in changes:
                     pass

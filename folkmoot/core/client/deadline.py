@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeVar
 
-import anyio
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import FolkmootError, OperationTimeout
 from folkmoot.core.session.retry import is_retried, retry_delay
 from folkmoot.core.types import Duration, seconds
@@ -29,19 +29,22 @@ LEAVE_S = 2.0
 class Deadline:
     """A caller's `timeout`, shared by all steps of the call."""
 
-    __slots__ = ("_at",)
+    __slots__ = ("_at", "_now")
 
     def __init__(self, timeout: Duration | None) -> None:
-        self._at = None if timeout is None else anyio.current_time() + seconds(timeout)
+        self._at: float | None = None
+        if timeout is not None:
+            self._now = real_time.deadline_clock()
+            self._at = self._now() + seconds(timeout)
 
     def seconds(self, at_least: float = 0.0) -> float | None:
         """Return the remaining time, or None if there is no timeout."""
-        return None if self._at is None else max(at_least, self._at - anyio.current_time())
+        return None if self._at is None else max(at_least, self._at - self._now())
 
     @contextmanager
     def limit(self, message: str, client: Client) -> Iterator[None]:
         """Cancel the block at the deadline and raise OperationTimeout."""
-        with anyio.move_on_after(self.seconds()) as scope:
+        with real_time.move_on_after(self.seconds()) as scope:
             yield
         if scope.cancelled_caught:
             raise OperationTimeout(f"{message}; {client.describe_connection()}")

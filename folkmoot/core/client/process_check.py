@@ -29,6 +29,7 @@ from types import SimpleNamespace
 from typing import Any
 from weakref import WeakSet
 
+from folkmoot.core import native
 from folkmoot.core.errors import UsageError
 
 TURNS_WITHIN_S = 1.0
@@ -53,7 +54,7 @@ class LoopOwner:
     def enter(self) -> None:
         """It is this process, thread and event loop."""
         self._process = os.getpid()
-        self._thread = threading.get_ident()
+        self._thread = native.get_ident()
         self._loop = _get_running_loop()
         if self._loop is None:
             self._trio_token = sys.modules["trio"].lowlevel.current_trio_token()
@@ -63,7 +64,7 @@ class LoopOwner:
         """Raise UsageError, saying which, in another process, thread or event loop."""
         if (
             self.is_fork
-            or self._thread != threading.get_ident()
+            or self._thread != native.get_ident()
             or self._loop is not _get_running_loop()
         ):
             raise UsageError(self._misuse())
@@ -77,7 +78,7 @@ class LoopOwner:
         """Take note that this is the child of a fork."""
         self.is_fork = True
         turned = threading.Event()
-        is_loop_here = self._thread == threading.get_ident()
+        is_loop_here = self._thread == native.get_ident()
         # An event loop that takes no attribute is left as it is, and so is one that has ended.
         with suppress(AttributeError, TypeError, RuntimeError):
             if self._loop is not None:
@@ -102,7 +103,7 @@ class LoopOwner:
         """
 
         def call(*args: object, **kwargs: object) -> object:
-            is_inside = is_loop_here and self._thread == threading.get_ident()
+            is_inside = is_loop_here and self._thread == native.get_ident()
             if is_inside or turned.wait(TURNS_WITHIN_S if is_loop_here else 0):
                 return enter(*args, **kwargs)
             raise UsageError(self._misuse())
@@ -116,7 +117,7 @@ class LoopOwner:
                 f"{os.getpid()}: open a cluster in each process, after the fork, or use "
                 "folkmoot.sync, whose clusters may be opened before"
             )
-        if threading.get_ident() != self._thread:
+        if native.get_ident() != self._thread:
             return (
                 "this client was used from another thread than the one that it runs in: "
                 "use anyio.from_thread, or open a cluster in that thread"

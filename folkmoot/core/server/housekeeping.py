@@ -19,13 +19,12 @@ Who drives it: `core/server/disk_driver.py`, from the loop's thread. Answers com
 from __future__ import annotations
 
 import queue
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from folkmoot.core import loggers
+from folkmoot.core import loggers, native
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.snapshot.jobs import Job
@@ -93,7 +92,7 @@ class Housekeeping:
         self._config = config
         self._wake = wake
         self._on_error = on_error
-        self._jobs: queue.SimpleQueue[_Posted] = queue.SimpleQueue()
+        self._jobs: native.SimpleQueue[_Posted] = native.SimpleQueue()
         self.done: deque[tuple[Then, object]] = deque()
         self._frozen: list[Frozen] = []
         self._compaction: Compaction | None = None
@@ -102,7 +101,7 @@ class Housekeeping:
         self._pace = Pace(config, 0)
         self._step_at = 0.0
         self._has_lacked_room = False
-        self._thread = threading.Thread(target=self._run, name="folkmoot-housekeeping", daemon=True)
+        self._thread = native.new_thread(self._run, "folkmoot-housekeeping")
         self._has_begun = not in_memory
         if self._has_begun:
             self._thread.start()

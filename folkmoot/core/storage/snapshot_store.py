@@ -14,9 +14,9 @@ it; a replaced file goes when its last pin does (bugs E14), or at the next start
 from __future__ import annotations
 
 import itertools
-import threading
 from collections.abc import Sequence
 
+from folkmoot.core import native
 from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.manifest import Manifest
@@ -34,7 +34,7 @@ class SnapshotStore:
 
     def __init__(self, files: Files, manifest: Manifest) -> None:
         self._files = files
-        self._lock = threading.Lock()
+        self._lock = native.Lock()
         self._pins: dict[str, int] = {}
         self._doomed: set[str] = set()
         self._begun: list[str] = []

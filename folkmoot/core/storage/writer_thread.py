@@ -20,12 +20,12 @@ from __future__ import annotations
 
 import contextlib
 import queue
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 
 import attrs
 
+from folkmoot.core import native
 from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageError
 from folkmoot.core.log_write import Write
@@ -77,9 +77,9 @@ class StorageWriter:
         self._on_error = on_error
         self._clock = clock
         self._idle_s = idle_s
-        self._jobs: queue.SimpleQueue[_Job] = queue.SimpleQueue()
+        self._jobs: native.SimpleQueue[_Job] = native.SimpleQueue()
         self._reads: list[_BatchRead] = []
-        self._lock = threading.Lock()
+        self._lock = native.Lock()
         self._submitted = 0  # changed by the server's thread only
         self._finished = 0  # changed by the worker only
         self._watching = False  # the worker will look around by itself before long
@@ -91,7 +91,7 @@ class StorageWriter:
         self.groups = 0
         self.writes = 0
         """Writes and the groups that they were synced in, inline ones among them."""
-        self._thread = threading.Thread(target=self._run, name="folkmoot-storage", daemon=True)
+        self._thread = native.new_thread(self._run, "folkmoot-storage")
         self._start()
 
     def _start(self) -> None:

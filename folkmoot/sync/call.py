@@ -1,0 +1,250 @@
+"""One call from a thread or greenlet into the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any, Generic, TypeVar
+from weakref import ref
+
+import anyio
+import anyio.lowlevel
+
+from folkmoot.core.client.blocks import ENCLOSING
+from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
+from folkmoot.sync.blocks import Block
+from folkmoot.sync.host import Caller
+from folkmoot.sync.loop_thread import LoopThread, ended_error
+from folkmoot.sync.process import this_process
+from folkmoot.transport.backend import ON_BEHALF_OF
+
+R = TypeVar("R")
+
+_INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
+"""Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
+
+
+class Call(Generic[R]):
+    """One call of a thread into the event loop.
+
+    - `_gate` is released by the loop: when the call has ended, or has something for the thread to
+      do, which is in `_request` then.
+    - `error` is what the function has raised.
+    - It is cancelled by `_scope`, never by `Task.cancel`: that skips a task which has not begun,
+      and breaks through shields.
+    """
+
+    __slots__ = (
+        "__weakref__",
+        "_called_back",
+        "_caller",
+        "_context",
+        "_function",
+        "_gate",
+        "_interruption",
+        "_is_abandoned",
+        "_is_interruptible",
+        "_is_over",
+        "_request",
+        "_scope",
+        "_task",
+        "_thread",
+        "_undo",
+        "_value",
+        "blocks",
+        "error",
+    )
+
+    def __init__(
+        self,
+        caller: Caller,
+        thread: LoopThread,
+        function: Callable[[], Awaitable[R]],
+        undo: Callable[[R], Awaitable[object]] | None,
+        blocks: list[Block],
+        *,
+        is_interruptible: bool,
+    ) -> None:
+        self.blocks = blocks
+        """The blocks that enclose it."""
+        self.error: BaseException | None = None
+        self._caller = caller
+        self._thread = thread
+        self._function = function
+        self._undo = undo
+        self._is_interruptible = is_interruptible
+        self._context = contextvars.copy_context()
+        self._gate = thread.host.new_gate()
+        self._task: asyncio.Task[None] | None = None
+        self._scope: anyio.CancelScope | None = None
+        """Around the function, while that runs."""
+        self._is_abandoned = False
+        self._is_over = False
+        self._request: Callable[[], None] | None = None
+        self._called_back: asyncio.Event | None = None
+        """Set once the thread has done what is in `_request`, or never will."""
+        self._interruption: FolkmootError | None = None
+        self._value: Any = None
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for it any more, though it may still run."""
+        return self._is_abandoned
+
+    # In the thread that calls
+
+    def wait(self) -> R:
+        """Return what the function returned, or raise what it raised."""
+        while True:
+            while not self._gate.acquire(timeout=_INTERRUPTIBLE_S):
+                pass
+            request, self._request = self._request, None
+            if request is None:
+                break
+            process = this_process()
+            request()
+            if process is not this_process():
+                raise UsageError(
+                    f"process {os.getpid()} was forked in a function that process {process.number} "
+                    "has called: end it there, with os._exit()"
+                )
+        if self.error is not None:
+            raise self.error
+        value: R = self._value
+        return value
+
+    # In the event loop
+
+    @property
+    def caller(self) -> Caller:
+        """The thread that waits for it."""
+        return self._caller
+
+    def start(self) -> None:
+        """Begin, in a task of its own."""
+        self._task = self._thread.loop.create_task(self._run(), context=self._context)
+
+    async def _run(self) -> None:
+        ON_BEHALF_OF.set(self._caller)
+        _PRESENT.set(ref(self))
+        if self.blocks:
+            ENCLOSING.set([block.subject for block in self.blocks])
+            for block in self.blocks:
+                block.calls.add(self.interrupt)
+            self._notice_loss()
+        self.error = self._interruption
+        try:
+            if self.error is None:
+                with anyio.CancelScope() as self._scope:
+                    if self._is_abandoned:  # it begins all the same: a release has to be sent
+                        self._scope.cancel()
+                    self._value = await self._function()
+                if self._scope.cancelled_caught:
+                    self.error = self._interruption or ClosedError("nobody waits for this call")
+        except asyncio.CancelledError as error:
+            self.error = (
+                ended_error() if self._thread.is_closing else error
+            )  # else the application's
+        except BaseException as error:  # noqa: BLE001 - raised in the thread
+            self.error = error
+        for block in self.blocks:
+            block.calls.discard(self.interrupt)
+        self.blocks = []
+        # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
+        self._task, self._scope, self._is_over = None, None, True
+        if self._is_abandoned:
+            self._give_back()
+        self._open()
+
+    def _open(self) -> None:
+        """Let the thread go on. Where it was interrupted, it has left the gate open."""
+        if self._gate.locked():
+            self._gate.release()
+
+    def interrupt(self, error: FolkmootError) -> None:
+        """End it with this error, unless it is to clean up."""
+        if self._is_interruptible and self._interruption is None:
+            self._interruption = error.with_traceback(None)
+            if self._scope is not None:
+                self._scope.cancel()
+
+    def abandon(self) -> None:
+        """Nobody waits any more. What it has obtained by now is given back."""
+        self._is_abandoned = True
+        if self._called_back is not None:
+            self._called_back.set()
+        if self._scope is not None:
+            self._scope.cancel()
+        elif self._is_over:
+            self._give_back()
+
+    def _give_back(self) -> None:
+        if self._undo is not None and self.error is None:
+            self._thread.start_cleanup(partial(self._undo, self._value))
+
+    async def call_back(self, function: Callable[[], Any], cancelled: Callable[[], None]) -> Any:
+        """Run a function in the thread that waits for this call, and return what it returns.
+
+        Cancelled, it calls `cancelled`, and still waits for the function, which cannot be stopped.
+        What that returns or raises counts for nothing then, nor once a grant around the call is
+        lost: it may have ended for that reason. Only Ctrl-C and an exit go on.
+        """
+        await self._end_if_interrupted()
+        ended = self._called_back = asyncio.Event()
+        outcome: list[Any] = [None, None]
+        process = this_process()
+
+        def run_there() -> None:
+            try:
+                outcome[0] = function()
+            except BaseException as error:
+                if process is not this_process():
+                    raise  # in a fork, that nobody waits for
+                outcome[1] = error
+            if process is this_process():
+                self._thread.post(ended.set)
+
+        self._request = run_there
+        self._open()
+        try:
+            try:
+                await ended.wait()
+            except asyncio.CancelledError:
+                cancelled()
+                with anyio.CancelScope(shield=True):
+                    await ended.wait()
+                raise
+            await self._end_if_interrupted()
+        except asyncio.CancelledError:
+            if outcome[1] is None or isinstance(outcome[1], Exception):
+                raise
+        if outcome[1] is not None:
+            raise outcome[1]
+        return outcome[0]
+
+    def _notice_loss(self) -> None:
+        """Consult the clock, as the event loop may not have noticed a loss yet."""
+        for block in self.blocks:
+            if (lost := block.why_lost()) is not None:
+                self.interrupt(lost)
+
+    async def _end_if_interrupted(self) -> None:
+        self._notice_loss()
+        await anyio.lowlevel.checkpoint_if_cancelled()
+
+
+_PRESENT: contextvars.ContextVar[ref[Call[Any]]] = contextvars.ContextVar("folkmoot_call")
+"""Weak, as the call has this context: each would be left to the garbage collector, and every next
+one built in cold memory.
+"""
+
+
+def present_call() -> Call[Any]:
+    """Return the call for which this task of the event loop works."""
+    call = _PRESENT.get()()
+    assert call is not None, "a call lives while its task does"
+    return call

@@ -1,0 +1,101 @@
+"""How the application's code runs and waits: in threads, or in greenlets (`gevent_host.py`)."""
+
+from __future__ import annotations
+
+import selectors
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Protocol
+
+from folkmoot.core import native
+from folkmoot.core.errors import UsageError
+
+
+class Gate(Protocol):
+    """A lock that its creator waits in and that any thread can release without blocking."""
+
+    def acquire(self, *, timeout: float = -1) -> bool:
+        """Wait until it is released, and lock it again. -1 means no timeout."""
+
+    def release(self) -> None:
+        """Wake the waiter."""
+
+    def locked(self) -> bool:
+        """Return whether a wait would block."""
+
+
+class Caller:
+    """A thread that calls into the event loop."""
+
+    __slots__ = ("__weakref__", "thread")
+
+    def __init__(self) -> None:
+        self.thread = threading.current_thread()
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether it runs. `Thread.is_alive` denies that after a signal has interrupted `join`."""
+        if self.is_main:  # that one stays listed
+            return self.thread.is_alive()
+        return self.thread in threading.enumerate()
+
+    @property
+    def is_main(self) -> bool:
+        """Whether it runs the main program."""
+        return self.thread is threading.main_thread()
+
+    @property
+    def silent_exit(self) -> type[BaseException]:
+        """The exception that ends only this caller, without a traceback."""
+        return SystemExit
+
+
+class _Callers(threading.local):
+    def __init__(self) -> None:
+        self.caller = Caller()
+
+
+class Host:
+    """An application that runs in operating system threads."""
+
+    def __init__(self) -> None:
+        self.local: Any = _Callers()
+        """Its `caller` attribute is the `Caller` that reads it."""
+        self.new_gate: Callable[[], Gate] = native.closed_lock
+        """Returns a locked gate for the caller to wait in."""
+
+    def new_selector(self) -> selectors.BaseSelector:
+        """Create the event loop's selector, in the loop's thread."""
+        return selectors.DefaultSelector()
+
+    def starter(self, function: Callable[[], object], name: str) -> Callable[[], object]:
+        """Return a function that any thread can call to start `function` beside the caller."""
+        return partial(_start_thread, function, name)
+
+    @property
+    def starts_greenlets(self) -> bool:
+        """Whether code that the caller passes to `starter` shares the caller's thread."""
+        return False
+
+
+def _start_thread(function: Callable[[], object], name: str) -> None:
+    with suppress(RuntimeError):  # the interpreter is exiting and starts no more threads
+        native.new_thread(function, name).start()
+
+
+def detect_host() -> Host:
+    """Return the host that matches the current monkey patches. Raises UsageError for eventlet."""
+    patched = getattr(sys.modules.get("eventlet.patcher"), "already_patched", ())
+    if found := [module for module in ("select", "socket", "thread") if module in patched]:
+        raise UsageError(
+            f"folkmoot.sync does not support eventlet, which has patched {', '.join(found)} in "
+            "this process: use gevent or threads instead"
+        )
+    if any(map(native.gevent_patches, ("_thread", "selectors", "socket"))):
+        from folkmoot.sync.gevent_host import GeventHost
+
+        return GeventHost()
+    return Host()

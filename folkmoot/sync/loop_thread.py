@@ -1,0 +1,176 @@
+"""The event loop that all clusters of `folkmoot.sync` share, and the thread that runs it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import selectors
+import socket
+import sys
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from queue import Empty
+from typing import Any
+
+import anyio
+import anyio.to_thread
+
+from folkmoot.core import native, real_time
+from folkmoot.core.errors import ClosedError, FolkmootError
+from folkmoot.sync.host import Host
+from folkmoot.sync.log_thread import forward_logs
+
+STOP_WITHIN_S = 2.0
+"""How long `stop` waits for the thread."""
+STILL_S = 2.0
+"""A fork waits so long for the event loop to stand still, if something blocks it."""
+
+
+async def _quietly(function: Callable[[], Awaitable[object]]) -> None:
+    with suppress(FolkmootError):  # it ends with its session
+        await function()
+
+
+def ended_error() -> ClosedError:
+    """Return the error for a call that the event loop can no longer run."""
+    return ClosedError("the event loop of folkmoot.sync has ended with the program")
+
+
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop that a fork leaves alone, also when the child's interpreter ends: closing it
+    there would take the parent's sockets out of the selector that both share.
+    """
+
+    time = staticmethod(real_time.monotonic)  # a frozen clock must not stop heartbeats and timeouts
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        self._process = os.getpid()
+        super().__init__(selector)
+
+    def is_closed(self) -> bool:
+        return os.getpid() != self._process or super().is_closed()
+
+    async def getaddrinfo(self, *args: Any, **options: Any) -> Any:
+        """Look a name up without asyncio's executor: that ends as soon as the main thread returns,
+        and other threads may work on for days.
+        """
+        look_up = partial(socket.getaddrinfo, *args, **options)
+        try:
+            return await anyio.to_thread.run_sync(look_up, abandon_on_cancel=True)
+        except RuntimeError:  # no thread can be started; some versions of Python refuse it then
+            return look_up()
+
+
+class LoopThread:
+    """The event loop, and the thread that runs it until the program ends."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.loop: asyncio.AbstractEventLoop
+        self.is_ending = False
+        """Whether the program is exiting, and no longer waits for other threads."""
+        self.is_closing = False
+        """Whether the sessions are being closed at exit."""
+        self.lock_type = threading.Lock
+        """Differs from `threading.Lock` if the process was monkey-patched after the start."""
+        self._posted: deque[Callable[[], object]] = deque()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._wake: Callable[[], object]
+        self._ident: int | None = None
+        self._is_stopped = False
+        self._resumed = native.SimpleQueue[None]()
+        self._stopping: asyncio.Event
+        self._started = native.SimpleQueue[Exception | None]()
+        self.logs = forward_logs(host, lambda: self.is_here)  # first: creating a loop logs
+        self._thread = native.new_thread(self._run, "folkmoot.sync")
+        try:
+            self._thread.start()
+            if (failure := self._started.get()) is not None:  # out of descriptors, for example
+                raise failure
+        except Exception:
+            self.logs.close(0)
+            raise
+
+    @property
+    def is_here(self) -> bool:
+        """Whether this is the thread that asks."""
+        return self._ident == native.get_ident()
+
+    def post(self, function: Callable[[], object]) -> None:
+        """Call `function()` in the event loop, soon. Raises ClosedError once that has ended."""
+        if self._is_stopped or sys.is_finalizing():  # then Python has frozen all daemon threads
+            raise ended_error()
+        self._posted.append(function)
+        self._wake()
+
+    def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> None:
+        """Await `function()` in a new task and ignore its `FolkmootError`. In the event loop."""
+        task = self.loop.create_task(_quietly(function))
+        self._tasks.add(task)  # asyncio keeps only a weak reference
+        task.add_done_callback(self._tasks.discard)
+
+    def pause(self) -> None:
+        """Have it stand still, between two of its steps, until `resume`; for STILL_S at most."""
+        standing = native.closed_lock()
+        resumed = self._resumed = native.SimpleQueue()
+
+        def stand_still() -> None:
+            standing.release()
+            with suppress(Empty):
+                resumed.get(timeout=STILL_S)
+
+        with suppress(ClosedError):
+            self.post(stand_still)
+            standing.acquire(timeout=STILL_S)
+
+    def resume(self) -> None:
+        """Go on."""
+        self._resumed.put(None)
+
+    def stop(self) -> None:
+        """End it, and all that still runs in it. From another thread."""
+        self.post(self._stopping.set)
+        self._is_stopped = True
+        self._thread.join(STOP_WITHIN_S)
+
+    def _run(self) -> None:
+        self._ident = native.get_ident()
+        # A call brings its caller's context along, in which `anyio.run` may have noted that trio
+        # runs. anyio asks sniffio, if that is installed, and there a thread's word comes first.
+        with suppress(ImportError, AttributeError):
+            import_module("sniffio").thread_local.name = "asyncio"
+        try:
+            self.loop = _Loop(self.host.new_selector())
+            with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
+                runner.run(self._serve())
+        except Exception as error:
+            if hasattr(self, "_wake"):
+                raise
+            self._started.put(error)
+        finally:
+            self._ident = None  # a later thread may get the same one
+
+    async def _serve(self) -> None:
+        loop = self.loop
+        self._stopping = asyncio.Event()
+        if hasattr(os, "eventfd"):  # a third less than what asyncio does: one read, no exception
+            descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+
+            def woken() -> None:
+                os.eventfd_read(descriptor)
+                self._take_posted()
+
+            loop.add_reader(descriptor, woken)
+            self._wake = partial(os.eventfd_write, descriptor, 1)
+        else:
+            self._wake = partial(loop.call_soon_threadsafe, self._take_posted)
+        self._started.put(None)
+        await self._stopping.wait()
+
+    def _take_posted(self) -> None:
+        while self._posted:
+            self._posted.popleft()()
