@@ -13,8 +13,12 @@ from tests.suites import COLLECTED, PATTERNS, compile_patterns, suite_of
         ("test_new.py::test_a", {"e2e"}, "long"),
         ("faults/test_new.py::test_a", set(), "long"),
         ("faults_of_users/test_new.py::test_a", set(), "quick"),
-        ("sim/test_simulation.py::test_seeds[0]", {"sim"}, "quick"),
-        ("sim/test_simulation.py::test_seeds[0]", {"sim", "slow"}, "long"),
+        ("sim/test_simulation.py::test_a_seed_gives_the_same_trace_again[3]", {"sim"}, "quick"),
+        (
+            "sim/test_simulation.py::test_a_seed_gives_the_same_trace_again[3]",
+            {"sim", "slow"},
+            "long",
+        ),
         ("sim/test_simulation.py::test_seeds[10]", {"sim"}, "long"),
     ],
 )
