@@ -1,6 +1,6 @@
 """Addresses: "host:port" and "[::1]:port", and what the operating system says about them.
 
-Pure: no I/O. Names are resolved where connections are made, at every attempt anew.
+Pure: no I/O. Names are resolved in `resolver.py`.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ the frame that says why it was refused.
 from __future__ import annotations
 
 import abc
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Self
 
@@ -73,6 +73,9 @@ class BaseTransport:
     def room(self) -> int:
         """Return how many more links there is room for (see Transport.room)."""
         return 1 << 31
+
+    def prefetch(self, addresses: Iterable[str]) -> None:
+        """Do nothing: only TCP resolves names (see Transport.prefetch)."""
 
     @property
     def identity(self) -> str | None:

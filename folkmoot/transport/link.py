@@ -25,7 +25,7 @@ What every implementation keeps, and `tests/transport/test_links.py` holds each 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Protocol, Self
 
@@ -147,6 +147,9 @@ class Transport(Protocol):
         Raises ConnectionLost, naming address and cause, when no server can be reached there;
         ConfigError for what is no address; UsageError outside of the transport's block.
         """
+
+    def prefetch(self, addresses: Iterable[str]) -> None:
+        """Resolve names now, so that a failover does not depend on DNS. Does not block."""
 
     async def listen(
         self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False

@@ -30,9 +30,11 @@ import os
 import socket
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Self
+from weakref import WeakValueDictionary
 
 import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
@@ -49,6 +51,7 @@ from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.credentials import Credentials, Proof
 from folkmoot.transport.descriptors import is_one_of_the_last, room_for_links
+from folkmoot.transport.dialer import Dialer
 from folkmoot.transport.handshakes import Handshakes
 from folkmoot.transport.link import (
     CLOSE_TIMEOUT_S,
@@ -59,6 +62,7 @@ from folkmoot.transport.link import (
     Receiver,
 )
 from folkmoot.transport.protocol_link import ProtocolLink
+from folkmoot.transport.resolver import Resolver
 from folkmoot.transport.secure_link import SecureLink
 from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.socket_options import set_options
@@ -118,24 +122,45 @@ class TcpTransport(BaseTransport):
         self.credentials = credentials
         self._proofs: dict[BaseLink, Proof] = {}
         self._streams = streams
+        self._resolver = Resolver(self.start_soon)
+        self._dialer = Dialer(self._resolver)
+        self._last_links: WeakValueDictionary[str, Link] = WeakValueDictionary()
         self.receive_buffer = memoryview(bytearray(_RECEIVE_BYTES))
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
+        self.start_soon(self._resolver.run)
         if self.credentials is not None:
             self.start_soon(self._review, self.credentials)
         return self
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
-        """Connect to `address` (see Transport.connect). Names are resolved at every attempt."""
+        """Connect to `address` (see Transport.connect). `dialer.py` chooses the IP address."""
         self._open()
         host, port = parse_address(address)
+        last = self._last_links.get(address)
+        is_connected = last is not None and not last.closed
         try:
             if self._uses_streams():
-                return await self._connect_stream(host, port, receiver, frame_bytes_max)
-            return await self._connect_protocol(host, port, receiver, frame_bytes_max)
+                stream = await self._dialer.dial(
+                    host, port, _open_stream, anyio.aclose_forcefully, is_connected=is_connected
+                )
+                link = await self._stream_link(stream, receiver, frame_bytes_max)
+            else:
+                sock = await self._dialer.dial(
+                    host, port, _open_socket, _close_socket, is_connected=is_connected
+                )
+                link = await self._protocol_link(sock, receiver, frame_bytes_max)
         except _UNREACHABLE as error:
             raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error
+        self._last_links[address] = link
+        return link
+
+    def prefetch(self, addresses: Iterable[str]) -> None:
+        """Resolve names in the background (see Transport.prefetch)."""
+        for address in addresses:
+            with suppress(ConfigError):  # connect() reports it
+                self._resolver.prefetch([parse_address(address)[0]])
 
     async def listen(
         self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
@@ -207,14 +232,19 @@ class TcpTransport(BaseTransport):
     def _uses_streams(self) -> bool:
         return self._streams or running_backend() == "trio"
 
-    async def _connect_protocol(
-        self, host: str, port: int, receiver: Receiver, frame_bytes_max: int
+    async def _protocol_link(
+        self, sock: socket.socket, receiver: Receiver, frame_bytes_max: int
     ) -> Link:
         loop = asyncio.get_running_loop()
         tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
         parts = self, self.receive_buffer, frame_bytes_max, self.silence_max_s
         link = ProtocolLink(*parts) if tls is None else SecureLink(*parts, tls)
-        await loop.create_connection(lambda: link, host, port)
+        try:
+            with anyio.CancelScope(shield=True):  # for one turn, until the link owns the socket
+                await loop.create_connection(lambda: link, sock=sock)
+        except OSError:
+            sock.close()
+            raise
         if isinstance(link, SecureLink):
             await link.shake_hands()
         self.identify(link, tls)
@@ -224,10 +254,9 @@ class TcpTransport(BaseTransport):
         link.start_reading()
         return link
 
-    async def _connect_stream(
-        self, host: str, port: int, receiver: Receiver, frame_bytes_max: int
+    async def _stream_link(
+        self, plain: SocketStream, receiver: Receiver, frame_bytes_max: int
     ) -> Link:
-        plain = await anyio.connect_tcp(host, port)
         remote = await _prepare(plain, self.silence_max_s)
         tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
         stream = plain if tls is None else SecureStream(plain, tls)
@@ -441,6 +470,25 @@ class _StreamListener(_TcpListener):
         self._owner.identify(link, tls)
         self._owner.accept(link, self._on_link, self.address)
         self._owner.start(link)  # also when it was not accepted: `run` closes the stream
+
+
+async def _open_stream(ip: str, port: int) -> SocketStream:
+    return await anyio.connect_tcp(ip, port)
+
+
+async def _open_socket(ip: str, port: int) -> socket.socket:
+    sock = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
+    try:
+        sock.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(sock, (ip, port))
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+async def _close_socket(sock: socket.socket) -> None:
+    sock.close()
 
 
 async def _resolve(host: str, port: int) -> str:
