@@ -210,6 +210,7 @@ class Clients:
         made_of = (replica.cluster_id, *leader, sessions, others)
         if self._welcome[0] != made_of:
             limits = limits_for_clients(replica.config.limits) | {
+                "cluster": replica.config.cluster,
                 "members": others,
                 "succeeds": replica.standing.succeeds,
                 "sessions": sessions,

@@ -14,6 +14,11 @@ addresses say. So a round has all addresses that were given, those that were tol
 and behind them one of the rest, in turn; in every other round that is the leader, if it is one of
 them. Once a cluster has moved to other machines, the addresses that were given are of that rest.
 
+FAILOVER is the first few seconds after a serving connection is lost, while the session's timeout
+runs. Behind a load balancer, the only usable address fails whenever it leads to the dead server,
+and the advertised ones may never answer. During failover, patience therefore does not double, and
+one silent advertised address postpones all that have never served.
+
 Servers say who leads, and the client goes there if it prefers to. That hint may be stale, or name
 an address that cannot be reached from here, or a server that takes no more clients. So a leader is
 AVOIDED for a while after an attempt at it failed, for twice as long each time. When another leads,
@@ -72,6 +77,10 @@ _RETURNS_PER_S = 4096
 """Of more, so many a second: the servers that are left have to elect a leader meanwhile."""
 _RETURN_SHARE = 0.2
 """But none waits for more than this part of its session's timeout."""
+_FAILOVER_S = 3.0
+"""Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
+_POSTPONE_S = 1.25
+"""How long unproven addresses are skipped during failover after one was silent."""
 
 
 @attrs.define(eq=False)
@@ -92,6 +101,8 @@ class Peer:
     leader_address: str = ""
     limits: dict[str, Any] = attrs.field(factory=dict)
     """What it takes, by name."""
+    due_at: float = 0.0
+    """The earliest time at which the attempt could have started."""
     ready_at: float | None = None
     """Since when it carries the session."""
     unfinished_bytes: int = 0
@@ -127,6 +138,8 @@ class Addresses:
         """
         self.next_at = 0.0
         """When the next address may be tried."""
+        self._failover_until = -NEVER
+        self._postponed_until = -NEVER
         self._jitter = rng.uniform(1.0, 1.25)
         """What this client stretches its patience by, so that not all lose it at once."""
         self.doubt_s = min(_DOUBT_S, config.session_timeout_s / 5) * self._jitter
@@ -142,7 +155,7 @@ class Addresses:
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
         if not self._round:
-            self._new_round("")
+            self._new_round("", self.next_at)
         return self._begin(self._round.pop())
 
     def told_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
@@ -176,11 +189,30 @@ class Addresses:
 
     def _begin(self, address: str, leads: int = 0) -> Peer:
         self.attempts += 1
-        return Peer(self.attempts, address, leads=leads)
+        return Peer(self.attempts, address, leads=leads, due_at=self.next_at)
+
+    @property
+    def _is_hurried(self) -> bool:
+        """Whether failover suspends the backoff. A crowd keeps it, or would swamp the servers."""
+        return self.next_at < self._failover_until and self._sessions <= _FEW
+
+    def _is_unproven(self, address: str) -> bool:
+        """Whether an address is only advertised, and has never served this client."""
+        return address not in self._served and address not in self.cluster.given
+
+    def _postpone_if_silent(self, peer: Peer, now: float) -> None:
+        is_silent = not peer.node_id and now >= peer.due_at + _PATIENCE_S / 2
+        if is_silent and self._is_unproven(peer.address):
+            self._postponed_until = min(now + _POSTPONE_S, self._failover_until)
+            peer.due_at = NEVER  # its eventual timeout is not a second silence
 
     @property
     def patience_s(self) -> float:
         """How long a server may take for each step until it serves."""
+        return min(self._backed_off_s, _PATIENCE_S) if self._is_hurried else self._backed_off_s
+
+    @property
+    def _backed_off_s(self) -> float:
         queue_s = min(
             self._sessions / _GREETED_PER_S, _QUEUE_SHARE * self._config.session_timeout_s
         )
@@ -193,7 +225,7 @@ class Addresses:
         the least; later ones must not miss a slow server.
         """
         if not trial.is_check:
-            return self.patience_s
+            return self._backed_off_s if trial.node_id else self.patience_s
         longest_s = max(self._config.connect_timeout_s, _PATIENCE_S)
         return longest_s if self.cluster.is_checked else _PATIENCE_S
 
@@ -228,6 +260,7 @@ class Addresses:
         self._denied.clear()
         self.cluster.served()
         peer.ready_at = now
+        self._failover_until = self._postponed_until = -NEVER
         self._unanswered = 0
         self._served = {
             peer.address,
@@ -248,13 +281,18 @@ class Addresses:
         if peer.leads:
             self._avoid(peer.leads, now)
             return
+        self._postpone_if_silent(peer, now)
         if peer.ready_at is not None:
             self.unsettled(peer, now, leisure)
+            # A closed connection says little about a balancer: retry it before unproven addresses.
+            self._round.sort(key=self._is_unproven, reverse=True)
         elif self._round:
             self.next_at = now
             return
         config = self._config
-        growth = _GROWTH if peer.is_connected else _GROWTH_UNHEARD
+        # A balancer accepts a connection before it finds that the server is down.
+        is_heard = bool(peer.node_id) if self._is_hurried else peer.is_connected
+        growth = _GROWTH if is_heard else _GROWTH_UNHEARD
         bound_s = config.reconnect_delay_s * growth ** min(self._rounds - 1, 32)
         bound_s = bound_s if self._rounds else 0.0
         delay_s = self._rng.uniform(0.0, min(bound_s, config.reconnect_delay_max_s))
@@ -269,9 +307,11 @@ class Addresses:
         """
         if peer.ready_at is None:
             self._rounds += 1
+            self._postpone_if_silent(peer, now)
         elif now - peer.ready_at >= _STABLE_S:
             self._rounds = 0
-        self._new_round(peer.address)
+            self._failover_until = now + _FAILOVER_S
+        self._new_round(peer.address, now)
         crowd_s = max(self._sessions - _FEW, 0) / _RETURNS_PER_S
         most_s = min(crowd_s, _RETURN_SHARE * self._config.session_timeout_s)
         self.next_at = now + most_s * (self._rng.random() + leisure) / 2
@@ -313,9 +353,13 @@ class Addresses:
                 self._told.append(told)
         del self._told[:-_TOLD_MAX]
 
-    def _new_round(self, last: str) -> None:
+    def _new_round(self, last: str, now: float) -> None:
         """Shuffle the addresses; attempts pop from the end, that of `last` comes last."""
         served = [address for address in self.cluster.members if address in self._served]
+        if now < self._postponed_until:
+            known = list(dict.fromkeys([*self.cluster.given, *served]))
+            self._round = ([last] if last in known else []) + self._shuffled(known, last)
+            return
         gone = [address for address in self.cluster.given if served and self._is_gone(address)]
         first = [address for address in (*self.cluster.given, *served) if address not in gone]
         rest = [address for address in (*self._told, *gone) if address not in first]

@@ -1,0 +1,1 @@
+"""Connections through DNS and load balancers."""
