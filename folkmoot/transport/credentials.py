@@ -231,6 +231,7 @@ class Credentials:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # the URI says who it is
         context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may hold an intermediate
         if side == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0  # a resumed session would skip the check of the certificate
         folder = self._directory
