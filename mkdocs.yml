@@ -109,6 +109,7 @@ nav:
       - primitives/id_generator.md
   - Operations:
       - deploy.md
+      - networking.md
       - members.md
       - backup.md
       - upgrading.md

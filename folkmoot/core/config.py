@@ -481,6 +481,9 @@ class ClientConfig:
 
     It does not limit waits for a lock, leadership, job or event.
     """
+    cluster: str = attrs.field(default="", validator=_text)
+    """Expected cluster name. If set, the client rejects servers that report another name or
+    none."""
     connect_timeout_s: float = _number(2.0, 0.01, 600)
     """Timeout for one connection attempt to one address."""
     reconnect_delay_s: float = _number(0.02, 0.0, 60)

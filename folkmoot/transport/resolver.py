@@ -23,7 +23,7 @@ import attrs
 
 from folkmoot.transport.backend import running_backend
 
-REFRESH_S = 30.0
+REFRESH_S = 15.0
 """Interval between background lookups. `getaddrinfo` does not report a record's TTL."""
 RETRY_S = 0.5
 """A lookup that is pending for this long may be repeated: a lost DNS packet stalls it for 5 s."""

@@ -82,3 +82,13 @@ def test_servers_reconnect_during_a_dns_outage(site):
             assert lost() == 0
 
     simulate(main)
+
+
+def test_lock_survives_a_leader_that_stalls_beyond_the_session_timeout(site):
+    async def main(simulation):
+        async with holders(simulation.url, 2) as lost:
+            simulation.pause(simulation._nodes[simulation.leader][0], 7)
+            await anyio.sleep(9)
+            assert lost() == 0
+
+    simulate(main)

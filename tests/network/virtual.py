@@ -6,6 +6,7 @@ import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import anyio
+import anyio.lowlevel
 
 import folkmoot
 from folkmoot.core.errors import ConnectionLost
@@ -77,7 +78,7 @@ class _Transport(MemoryTransport):
             await anyio.sleep_forever()
         try:
             found = await self._dialer.dial(
-                *parse_address(address), self._reach, lambda _: anyio.sleep(0)
+                *parse_address(address), self._reach, lambda _: anyio.lowlevel.checkpoint()
             )
         except OSError as error:
             raise ConnectionLost(str(error)) from error
@@ -111,12 +112,12 @@ class _Closer:
 
 
 @asynccontextmanager
-async def holders(url, count):
+async def holders(url, count, prefix="job"):
     """Open clients that hold one lock each. Yields a function that counts the lost locks."""
     async with AsyncExitStack() as stack:
         grants = []
         for number in range(count):
             cluster = await stack.enter_async_context(folkmoot.open(url))
-            grants.append(await cluster.lock(f"job-{number}").acquire(timeout=30))
+            grants.append(await cluster.lock(f"{prefix}-{number}").acquire(timeout=30))
             await anyio.sleep(2 / count)  # spreads the heartbeats
         yield lambda: sum(not grant.held for grant in grants)

@@ -20,6 +20,7 @@ from folkmoot.transport.link import Link
 from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.stream_link import StreamLink
 from folkmoot.transport.tcp import TcpTransport
+from tests.network.loopback import mock_getaddrinfo
 from tests.transport.world import (
     FRAME_BYTES_MAX,
     HOST,
@@ -250,7 +251,8 @@ async def test_a_connection_attempt_can_be_cancelled(world: World) -> None:
             assert notes.reasons == []
 
 
-async def test_an_unresolvable_name_is_named(world: World) -> None:
+async def test_an_unresolvable_name_is_named(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", mock_getaddrinfo(lambda _: []))
     async with world.link_transport() as transport:
         for name in ("no-such-host.invalid:7001", "x" * 64 + ".invalid:7001"):
             with pytest.raises(ConnectionLost) as caught:

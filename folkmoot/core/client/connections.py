@@ -8,7 +8,7 @@ go on putting things there, and is passed over.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import anyio
 from anyio.abc import TaskGroup
@@ -104,6 +104,9 @@ class Connections:
         """What the links have brought, for `feed`."""
         self._by_number: dict[int, Connection] = {}
         self._to_connect: list[tuple[str, Connection]] = []
+        self._transport: Transport | None = None
+        self._members: Sequence[str] = ()
+        """The member addresses that were last prefetched."""
         self.look_at = 0.0
         """When to call `feed` even if they have brought nothing."""
 
@@ -125,6 +128,10 @@ class Connections:
                 if limits is not connection.limits and connection.link is not None:
                     connection.limits = limits  # the server has said what it sends at most
                     connection.link.frame_bytes_max = limits.send_buffer_bytes_max
+        cluster = core.connector.addresses.cluster
+        if cluster.members is not self._members and self._transport is not None:
+            self._members = cluster.members
+            self._transport.prefetch([*cluster.given, *cluster.members])
         if now >= self.look_at:
             self.look_at = now + LOOK_S
             for number, connection in self._by_number.items():
@@ -157,6 +164,7 @@ class Connections:
         """Start the attempts that were asked for. By the loop: a link's callback is no task, and
         may start none (under asyncio.run, anyio does not know there which event loop runs).
         """
+        self._transport = transport
         to_connect, self._to_connect = self._to_connect, []
         for address, connection in to_connect:
             tasks.start_soon(_connect, address, connection, transport, config)

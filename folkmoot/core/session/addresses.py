@@ -79,6 +79,8 @@ _RETURN_SHARE = 0.2
 """But none waits for more than this part of its session's timeout."""
 _FAILOVER_S = 3.0
 """Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
+_FAILOVER_GROWTH_MAX = 10.0
+"""Limits the delay between rounds during failover to this multiple of the minimum."""
 _POSTPONE_S = 1.25
 """How long unproven addresses are skipped during failover after one was silent."""
 
@@ -113,7 +115,7 @@ class Addresses:
     """Addresses, hints and what went wrong where."""
 
     def __init__(self, addresses: Sequence[str], config: ClientConfig, rng: Random) -> None:
-        self.cluster = OwnCluster(addresses)
+        self.cluster = OwnCluster(addresses, config.cluster)
         self.attempts = 0
         self.causes: dict[str, str] = {}
         """Address -> why it failed last."""
@@ -248,6 +250,7 @@ class Addresses:
         succeeds = limits.get("succeeds", ())
         if type(succeeds) not in (list, tuple):
             raise RemoteProtocolError(f"{peer.address} tells earlier clusters that are no list")
+        self.cluster.check_name(peer.address, limits.get("cluster"), is_check=peer.is_check)
         self.cluster.welcomed(peer.address, cluster_id, succeeds, is_check=peer.is_check)
         peer.node_id, peer.limits = node_id, limits
         sessions = limits.get("sessions", 0)
@@ -290,10 +293,11 @@ class Addresses:
             self.next_at = now
             return
         config = self._config
-        # A balancer accepts a connection before it finds that the server is down.
-        is_heard = bool(peer.node_id) if self._is_hurried else peer.is_connected
-        growth = _GROWTH if is_heard else _GROWTH_UNHEARD
-        bound_s = config.reconnect_delay_s * growth ** min(self._rounds - 1, 32)
+        growth = _GROWTH if peer.is_connected else _GROWTH_UNHEARD
+        factor = growth ** min(self._rounds - 1, 32)
+        if self._is_hurried and not peer.node_id:  # a balancer accepts even for a dead server
+            factor = min(factor, _FAILOVER_GROWTH_MAX)
+        bound_s = config.reconnect_delay_s * factor
         bound_s = bound_s if self._rounds else 0.0
         delay_s = self._rng.uniform(0.0, min(bound_s, config.reconnect_delay_max_s))
         self.next_at = max(self.next_at, now + delay_s)
@@ -308,9 +312,10 @@ class Addresses:
         if peer.ready_at is None:
             self._rounds += 1
             self._postpone_if_silent(peer, now)
-        elif now - peer.ready_at >= _STABLE_S:
-            self._rounds = 0
+        else:
             self._failover_until = now + _FAILOVER_S
+            if now - peer.ready_at >= _STABLE_S:
+                self._rounds = 0
         self._new_round(peer.address, now)
         crowd_s = max(self._sessions - _FEW, 0) / _RETURNS_PER_S
         most_s = min(crowd_s, _RETURN_SHARE * self._config.session_timeout_s)
@@ -354,7 +359,10 @@ class Addresses:
         del self._told[:-_TOLD_MAX]
 
     def _new_round(self, last: str, now: float) -> None:
-        """Shuffle the addresses; attempts pop from the end, that of `last` comes last."""
+        """Shuffle the addresses; attempts pop from the end, that of `last` comes last.
+
+        Given addresses that have only ever failed come after the other given ones.
+        """
         served = [address for address in self.cluster.members if address in self._served]
         if now < self._postponed_until:
             known = list(dict.fromkeys([*self.cluster.given, *served]))
@@ -369,7 +377,9 @@ class Addresses:
         if leader in rest and leader not in (last, self._told_last):
             left = [*(address for address in left if address != leader), leader]
         self._round = [last] if last else []
-        self._round += left[-1:] + self._shuffled(list(dict.fromkeys(first)), last)
+        first = self._shuffled(list(dict.fromkeys(first)), last)
+        first.sort(key=lambda address: address in self._served or address not in self.causes)
+        self._round += left[-1:] + first
         self._told_left, self._told_last = left[:-1], left[-1] if left else ""
 
     def _is_gone(self, address: str) -> bool:

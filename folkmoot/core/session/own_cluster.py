@@ -30,7 +30,7 @@ class OwnCluster:
       lost its majority, and goes on as another one.
     """
 
-    def __init__(self, given: Sequence[str]) -> None:
+    def __init__(self, given: Sequence[str], expected_name: str = "") -> None:
         self.given = list(dict.fromkeys(given))
         self.id = b""
         self.met = b""
@@ -48,6 +48,25 @@ class OwnCluster:
         """Those at which nobody has answered in this round of checks."""
         self._stranger = ""
         """The address that has shown that the list mixes two clusters."""
+        self._expected_name = expected_name
+        self._wrong_name = ""
+        """The error message for the last server that reported another name."""
+
+    def check_name(self, address: str, name: object, *, is_check: bool) -> None:
+        """Raise RemoteProtocolError unless the server reports the expected cluster name, if any."""
+        if self._expected_name in ("", name):
+            return
+        if name is None:  # not final: the server may be next in a rolling upgrade
+            raise RemoteProtocolError(
+                f"{address} does not report its cluster name, and client.cluster is "
+                f"{self._expected_name!r}: upgrade the server or unset client.cluster"
+            )
+        self.refused(address, is_check=is_check)
+        self._wrong_name = (
+            f"{address} belongs to cluster {name!r:.80}, but client.cluster is "
+            f"{self._expected_name!r}: correct the URL or the setting"
+        )
+        raise OtherCluster(self._wrong_name)
 
     def welcomed(
         self, address: str, cluster_id: bytes, succeeds: Sequence[bytes], *, is_check: bool
@@ -127,7 +146,8 @@ class OwnCluster:
             )
         if self._foreign and self._foreign.issuperset(self.given):
             return OtherCluster(
-                "a different cluster now answers at all of this client's addresses: restart the "
+                self._wrong_name
+                or "a different cluster now answers at all of this client's addresses: restart the "
                 "application or call folkmoot.open() again. `folkmoot up` creates a new cluster on "
                 "every start; use `folkmoot up --data DIR` to keep one across restarts"
             )

@@ -162,6 +162,26 @@ def test_of_a_crowd_that_loses_its_server_who_has_least_time_comes_back_first(
     assert addresses.next_at == 10.0 + wait_s
 
 
+def test_address_that_has_only_failed_is_tried_after_the_others() -> None:
+    addresses = addresses_of("abc")
+    assert fail(addresses) == "a"
+    addresses.unsettled(served(addresses, members=list("ac")), 100.0, 0.0)
+    assert fail(addresses, 3) == "cab"
+
+
+def test_silent_advertised_address_postpones_the_others_during_failover() -> None:
+    addresses = addresses_of("a")
+    addresses.failed(served(addresses, members=list("xy")), "reset", 10.0)
+    tried, patience_s = "", set()
+    while (peer := addresses.next()).address != "y":
+        tried += peer.address
+        patience_s.add(addresses.patience_s)
+        peer.is_connected = peer.address == "a"
+        addresses.failed(peer, "down", addresses.next_at + (0 if peer.is_connected else 0.5))
+    assert (tried, patience_s) == ("ax" + "a" * 9, {0.5})
+    assert addresses.next_at < 12.0
+
+
 # patience
 
 
@@ -207,7 +227,7 @@ def test_failed_rounds_are_forgotten_once_a_connection_has_lasted_a_second(
 ) -> None:
     addresses = addresses_of()
     fail(addresses)
-    addresses.unsettled(served(addresses), lasted_s, 0.0)
+    addresses.unsettled(served(addresses, sessions=512), lasted_s, 0.0)  # a crowd always backs off
     assert addresses.patience_s == patience_s
 
 

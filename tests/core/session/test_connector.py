@@ -614,13 +614,13 @@ def test_a_connection_that_carried_a_session_for_a_moment_was_not_a_good_one() -
     addresses = Addresses(["a:1"], ClientConfig(), random.Random(1))
     for _ in range(4):
         addresses.failed(addresses.next(), "refused", 0.0)
-    patience_s = {}
+    pause_s = {}
     for length_s in (0.9, 1.1):
         peer = addresses.next()
         addresses.ready(peer, 10.0)
         addresses.failed(peer, "lost", 10.0 + length_s)
-        patience_s[length_s] = addresses.patience_s
-    assert patience_s[0.9] > patience_s[1.1]
+        pause_s[length_s] = addresses.next_at - (10.0 + length_s)
+    assert pause_s[0.9] > pause_s[1.1] == 0
 
 
 def test_a_server_that_serves_after_a_long_search_is_doubted_as_soon_as_any_other() -> None:
@@ -708,6 +708,8 @@ def test_after_a_server_that_was_too_busy_to_greet_the_next_has_twice_the_time()
 def test_a_member_that_is_told_of_later_is_tried_as_well() -> None:
     client = ready("a:1")
     client.receive(FrameType.MEMBERS, ["new:1"])
+    client.lose()
+    assert client.wait_for_attempt() == "a:1"
     client.lose()
     assert client.wait_for_attempt() == "new:1"
 

@@ -1,0 +1,35 @@
+"""The `client.cluster` setting."""
+
+import pytest
+
+import folkmoot
+from folkmoot.core.errors import OtherCluster, RemoteProtocolError
+from folkmoot.core.session.own_cluster import OwnCluster
+from folkmoot.testing import simulate
+
+
+def test_only_the_expected_cluster_is_used(monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")
+
+    async def main(simulation):
+        with pytest.raises(OtherCluster, match=r"'default', but client\.cluster is 'orders'"):
+            async with folkmoot.open() as cluster:
+                await cluster.map("m").set("k", 1, timeout=5)
+        async with folkmoot.open(config=folkmoot.ClientConfig(cluster="default")) as cluster:
+            assert await cluster.map("m").get("k") is None
+
+    simulate(main)
+
+
+def test_client_waits_for_its_cluster_if_only_another_one_responds():
+    cluster = OwnCluster(["ours", "theirs"], "orders")
+    with pytest.raises(OtherCluster):
+        cluster.check_name("theirs", "billing", is_check=False)
+    assert cluster.why_to_end() is None
+
+
+def test_server_that_reports_no_name_is_skipped():
+    cluster = OwnCluster(["old"], "orders")
+    with pytest.raises(RemoteProtocolError, match="upgrade the server"):
+        cluster.check_name("old", None, is_check=False)
+    assert cluster.why_to_end() is None
