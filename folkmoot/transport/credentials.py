@@ -227,7 +227,7 @@ class Credentials:
         return Trust(cluster, subject, client, server, anonymous, authorities, ends, ends_at)
 
     def _new_context(self, side: int) -> SSLContext:
-        context = SSLContext(side)
+        context = ssl.SSLContext(side)  # noqa: TID251 - looked up late: gevent replaces the class
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False  # the URI says who it is
         context.verify_mode = ssl.CERT_REQUIRED

@@ -109,7 +109,7 @@ class Resolver:
 
     def name(self, host: str) -> Name:
         """Return the cache entry of `host`. A full cache evicts the least recently used one."""
-        name = self._names[host] = self._names.pop(host, None) or Name(host)
+        name = self._names[host] = self._names.pop(host, Name(host))
         if len(self._names) > NAMES_MAX:
             del self._names[next(iter(self._names))]
         return name
