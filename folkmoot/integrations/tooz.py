@@ -80,6 +80,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._wait_s = min(float(timeout[-1]), CONNECT_S)
         self._leading: dict[bytes, folkmoot.sync.Term[str]] = {}
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
+        self._thread_grants = _ThreadGrants()
         self._leaving = threading.RLock()  # a signal's handler may call `stop`
         """Keeps a heartbeat from entering a group again that is being left."""
 
@@ -258,7 +259,7 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
     def get_lock(self, name: bytes) -> Lock:
         """Return the lock with this name."""
         text = _text(name, errors="backslashreplace")
-        return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{text}"))
+        return Lock(name, self._cluster.read_write_lock(f"tooz/lock/{text}"), self._thread_grants)
 
 
 @attrs.frozen(eq=False)
@@ -270,12 +271,31 @@ class _Acquired:
     thread: int = attrs.field(factory=threading.get_ident)
 
 
+class _ThreadGrants(threading.local):
+    """The calling thread's grants, across all lock objects of one driver."""
+
+    def __init__(self) -> None:
+        self._grants: list[tuple[str, folkmoot.sync.Grant]] = []
+
+    def add(self, name: str, grant: folkmoot.sync.Grant) -> None:
+        self._grants = [*(pair for pair in self._grants if pair[1].held), (name, grant)]
+
+    def holds(self, name: str) -> bool:
+        return any(other == name and grant.held for other, grant in self._grants)
+
+
 class Lock(ToozLock):
     """An exclusive or shared tooz lock. Threads may share the object."""
 
-    def __init__(self, name: bytes, lock: folkmoot.sync.ReadWriteLock) -> None:
+    def __init__(
+        self,
+        name: bytes,
+        lock: folkmoot.sync.ReadWriteLock,
+        thread_grants: _ThreadGrants | None = None,
+    ) -> None:
         super().__init__(name)
         self._lock = lock
+        self._thread_grants = thread_grants or _ThreadGrants()
         self._acquired: list[_Acquired] = []
         self._changing = threading.RLock()  # a signal's handler may call `release`
         """Around each use of `_acquired`; never held while the cluster is asked."""
@@ -305,7 +325,7 @@ class Lock(ToozLock):
             Whether the lock was acquired.
 
         Raises:
-            ToozError: The request is invalid or failed.
+            ToozError: This thread would wait for a lock that it holds, or the request failed.
         """
         me = threading.get_ident()
         with self._changing:
@@ -325,6 +345,8 @@ class Lock(ToozLock):
             timeout = 0
         elif blocking is not True:
             timeout = blocking
+        if timeout != 0 and self._thread_grants.holds(self._lock.name):
+            raise tooz.ToozError(f"this thread already holds lock {self.name!r}: release it first")
         try:
             acquire = self._lock.acquire_read if shared else self._lock.acquire_write
             grant = acquire(timeout=timeout)
@@ -332,6 +354,7 @@ class Lock(ToozLock):
             return False
         with self._changing:
             self._acquired.append(_Acquired(grant, shared))
+        self._thread_grants.add(self._lock.name, grant)
         return True
 
     def release(self) -> bool:

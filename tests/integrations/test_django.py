@@ -141,3 +141,8 @@ def test_the_database_and_the_timeout_are_those_that_are_given(table: str) -> No
         pool.submit(connections.close_all)
         assert isinstance(waiter.exception(30), folkmoot.LockTimeout)
     other.close()
+
+
+def test_nesting_the_same_transaction_raises(table):
+    with transaction("a"), pytest.raises(folkmoot.UsageError), transaction("a", timeout=1):
+        pytest.fail("entered")

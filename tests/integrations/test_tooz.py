@@ -190,3 +190,22 @@ def test_calls_end_in_an_outage(folkmoot_servers: Servers) -> None:
     with pytest.raises(tooz.ToozError):
         driver.get_lock(b"l").acquire(blocking=False)
     driver.stop()
+
+
+def test_a_thread_cannot_wait_for_its_own_lock(monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_URL", "memory://")
+    driver = coordination.get_coordinator("folkmoot://", b"me")
+    driver.start()
+    try:
+        first, second = driver.get_lock(b"l"), driver.get_lock(b"l")
+        assert first.acquire()
+        for lock in (first, second):
+            with pytest.raises(tooz.ToozError, match="already holds"):
+                lock.acquire(blocking=1)
+            assert not lock.acquire(blocking=False)
+        with ThreadPoolExecutor(1) as pool:
+            assert not pool.submit(second.acquire, 0.01).result(10)
+            assert pool.submit(first.release).result(10)
+        assert second.acquire(blocking=1)
+    finally:
+        driver.stop()
