@@ -8,7 +8,7 @@ import gevent.event
 from gevent import monkey
 
 URL, ORDER, *SCENARIOS = sys.argv[1:]
-if ORDER != "after_open":
+if not ORDER.startswith("after"):
     monkey.patch_all(thread=ORDER != "without_threads")
 
 import asyncio  # noqa: E402
@@ -20,6 +20,10 @@ from contextlib import contextmanager  # noqa: E402
 
 import folkmoot.sync  # noqa: E402
 
+if ORDER == "after_import":
+    import folkmoot.transport.credentials
+
+    monkey.patch_all()
 cluster = folkmoot.sync.open(URL)
 if ORDER == "after_open":
     monkey.patch_all()
