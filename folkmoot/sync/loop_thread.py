@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import selectors
-import socket
 import sys
 import threading
 from collections import deque
@@ -14,10 +13,6 @@ from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from queue import Empty
-from typing import Any
-
-import anyio
-import anyio.to_thread
 
 from folkmoot.core import native, real_time
 from folkmoot.core.errors import ClosedError, FolkmootError
@@ -53,16 +48,6 @@ class _Loop(asyncio.SelectorEventLoop):
 
     def is_closed(self) -> bool:
         return os.getpid() != self._process or super().is_closed()
-
-    async def getaddrinfo(self, *args: Any, **options: Any) -> Any:
-        """Look a name up without asyncio's executor: that ends as soon as the main thread returns,
-        and other threads may work on for days.
-        """
-        look_up = partial(socket.getaddrinfo, *args, **options)
-        try:
-            return await anyio.to_thread.run_sync(look_up, abandon_on_cancel=True)
-        except RuntimeError:  # no thread can be started; some versions of Python refuse it then
-            return look_up()
 
 
 class LoopThread:
