@@ -17,6 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
 from contextvars import ContextVar
+from datetime import tzinfo
 from functools import wraps
 from inspect import iscoroutinefunction
 from random import Random
@@ -583,7 +584,7 @@ class Cluster:
         cron: str | None = None,
         *,
         every: Duration | None = None,
-        timezone: str = "UTC",
+        timezone: str | tzinfo = "UTC",
     ) -> Schedule:
         """Return the named schedule.
 
@@ -593,7 +594,7 @@ class Cluster:
             name: The resource's name.
             cron: A cron expression.
             every: An interval in seconds, as an alternative to `cron`.
-            timezone: The IANA time zone in which `cron` is evaluated.
+            timezone: The IANA name or `tzinfo` of the zone in which `cron` is evaluated.
 
         Raises:
             UsageError: Both `cron` and `every` are given, or one is invalid.

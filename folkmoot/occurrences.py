@@ -11,6 +11,16 @@ import anyio
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration, seconds
 
+_MACROS = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
+
 
 class _Clock:
     """The time of day; in a simulation, its own."""
@@ -44,16 +54,25 @@ class Every(_Clock):
 class Cron(_Clock):
     """By a cron expression, "0 3 * * *", in a time zone."""
 
-    def __init__(self, expression: str, timezone: str = "UTC") -> None:
+    def __init__(self, expression: object, timezone: str | tzinfo = "UTC") -> None:
         from cronsim import CronSim, CronSimError  # lazy: most programs use no cron expression
 
+        if not isinstance(expression, str):
+            raise UsageError(f"cron={expression!r} is not a string: for an interval, pass every=")
+        expression = _MACROS.get(expression.strip().lower(), expression)
         try:
-            self._zone: tzinfo = UTC if timezone == "UTC" else ZoneInfo(timezone)
+            timezone = getattr(timezone, "zone", None) or timezone  # pytz's offsets are fixed
+            if not isinstance(timezone, tzinfo):
+                timezone = UTC if timezone == "UTC" else ZoneInfo(timezone)
+            self._zone = timezone
             CronSim(expression, datetime.fromtimestamp(0, self._zone))
-        except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        except (ZoneInfoNotFoundError, ValueError, TypeError, OSError) as error:
             raise UsageError(f"timezone={timezone!r} is not known here: {error}") from error
         except CronSimError as error:
-            raise UsageError(f"{expression!r} is no cron expression: {error}") from error
+            raise UsageError(
+                f"{expression!r} is not a cron expression ({error}): use five or six fields, "
+                "such as '0 3 * * *'"
+            ) from error
         self._expression = expression
         self._make = CronSim
         self.after(0)  # refuse now what is never due, not when the schedule runs

@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -36,7 +37,9 @@ def test_cron_knows_time_zones_and_summer_time() -> None:
     ("options", "message"),
     [
         ({"cron": "* * * * *", "every": 5}, "pass cron or every, not both"),
-        ({"cron": "61 * * * *"}, "is no cron expression"),
+        ({"cron": "61 * * * *"}, "is not a cron expression"),
+        ({"cron": 60}, "pass every="),
+        ({"every": "5m"}, "or a timedelta$"),
         ({"cron": "* * * * *", "timezone": "Mars/Base"}, "is not known here"),
         ({"every": 0}, "a millisecond or more"),
     ],
@@ -79,3 +82,8 @@ def test_the_last_is_found_where_two_hours_are_repeated() -> None:
 
 def test_the_last_is_not_ahead_by_a_part_of_a_second() -> None:
     assert Cron("* * * * * *").last(100.5) == 100
+
+
+def test_macros_and_zone_objects_are_accepted():
+    cron = Cron("@daily", ZoneInfo("Asia/Tokyo"))
+    assert cron.after(at("2026-03-28 12:00")) == at("2026-03-28 15:00")

@@ -41,7 +41,7 @@ SLIPS = [
     ("await c.lock('l').hold()", "`async with ... as held:`"),
     ("c.lock('l').hold(5)", "keyword arguments: timeout="),
     ("c.lock('l').locked()", "`(await lock.describe()).holder`"),
-    ("await c.lock('l').release(5)", "5 is no grant of <Lock 'l'>"),
+    ("await c.lock('l').release(5)", "5 is not a grant of <Lock 'l'>"),
     ("c.lock('l').acquire(blocking=False)", "`await lock.acquire_nowait()`"),
     ("await c.lock('l').acquire(timeout='5')", "timeout='5': expected a number of seconds"),
     ("await c.lock('l').acquire(timeout=float('inf'))", "None means no limit"),

@@ -91,6 +91,7 @@ _ALIKE = (
     "sub subscribe receive listen consume",
     "counter incr increment decr decrement inc add",
     "lock mutex acquire",
+    "cron schedule",
     "elect election lead campaign",
     "transfer move handover",
     "up start run launch",

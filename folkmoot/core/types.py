@@ -28,7 +28,8 @@ def seconds(duration: Duration, what: str = "timeout") -> float:
         return value
     raise UsageError(
         f"{what}={duration!r}: expected a number of seconds (at least 0, at most "
-        f"{DURATION_MAX_S:,.0f}) or a timedelta; None means no limit"
+        f"{DURATION_MAX_S:,.0f}) or a timedelta"
+        + ("; None means no limit" if what in ("timeout", "ttl") else "")
     )
 
 

@@ -3813,7 +3813,7 @@ class Cluster(ClusterBase):
         cron: str | None = None,
         *,
         every: Duration | None = None,
-        timezone: str = "UTC",
+        timezone: str | tzinfo = "UTC",
     ) -> Schedule:
         """Return the named schedule.
 
@@ -3823,7 +3823,7 @@ class Cluster(ClusterBase):
             name: The resource's name.
             cron: A cron expression.
             every: An interval in seconds, as an alternative to `cron`.
-            timezone: The IANA time zone in which `cron` is evaluated.
+            timezone: The IANA name or `tzinfo` of the zone in which `cron` is evaluated.
 
         Raises:
             UsageError: Both `cron` and `every` are given, or one is invalid.

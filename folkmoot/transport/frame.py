@@ -108,6 +108,8 @@ class FrameReader:
         """Raise, now and ever after: the stream is out of step and nothing behind it counts."""
         if size_bytes < _SIZE_MIN:
             why = f"a frame says it has {size_bytes} bytes; type and flags alone are {_SIZE_MIN}"
+        elif size_bytes == int.from_bytes(b"HTTP", "little"):
+            why = "this port speaks HTTP: use the server's client port, 7400 by default"
         else:
             why = f"a frame says it has {size_bytes} bytes; the limit is {self.frame_bytes_max}"
         self._refusal = why

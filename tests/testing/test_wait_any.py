@@ -41,7 +41,7 @@ def test_the_first_that_is_free_is_taken_and_no_other() -> None:
             assert position == expected
             holders = [(await one.describe()).holder for one in locks]
             assert [one is not None for one in holders] == [at <= expected for at in range(3)]
-        with pytest.raises(folkmoot.OperationTimeout, match="none of 3 came in time"):
+        with pytest.raises(folkmoot.OperationTimeout, match="none of 3 was ready within"):
             await cluster.wait_any(*locks, timeout=1)
         await grants[1].release()
         assert (await cluster.wait_any(*locks, timeout=0))[0] == 1
@@ -54,7 +54,7 @@ def test_conditions_jobs_and_grants_can_be_waited_for_together() -> None:
         stop, stock = cluster.latch("stop", count=1), cluster.counter("stock")
         jobs, election = cluster.queue("jobs"), cluster.election("e")
         full = partial(stock.wait_for, at_least=3)
-        with pytest.raises(folkmoot.OperationTimeout, match="none of 3 came in time"):
+        with pytest.raises(folkmoot.OperationTimeout, match="none of 3 was ready within"):
             await cluster.wait_any(stop, full, jobs, timeout=1)
         await stock.add(3)
         position, reading = await cluster.wait_any(stop, full, jobs)
@@ -75,8 +75,8 @@ def test_what_cannot_be_waited_for_so_is_refused() -> None:
         lock = cluster.lock("a")
         for wrong, message in (
             ((), "nothing to wait for"),
-            ((cluster.map("m"),), "nothing of it can be waited for"),
-            ((cluster.barrier("b", parties=2).wait,), "nothing of it can be waited for"),
+            ((cluster.map("m"),), "only other primitives can be waited for"),
+            ((cluster.barrier("b", parties=2).wait,), "only other primitives can be waited for"),
             ((lock.describe,), "Lock.acquire can be waited for"),
             ((anyio.sleep,), "or methods: wait_any"),
             ((cluster.locks("a", "b"),), "or methods: wait_any"),

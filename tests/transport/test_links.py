@@ -327,6 +327,7 @@ async def test_being_cancelled_still_tells_receivers(world: World) -> None:
     [
         (b"\xff\xff\xff\x7f\x01\x00", "a frame says it has 2147483647 bytes; the limit is 1048576"),
         (b"\x00\x00\x00\x00\x00\x00", "a frame says it has 0 bytes; type and flags alone are 2"),
+        (b"HTTP/1", "this port speaks HTTP: use the server's client port, 7400 by default"),
         (encode_frame(REFUSED, b""), "frame type 99 is not spoken here"),
     ],
     ids=["oversized", "undersized", "by the receiver"],
