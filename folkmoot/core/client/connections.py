@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.core import real_time
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.session.effects import SessionEffects
@@ -178,11 +179,13 @@ async def _connect(
     address: str, connection: Connection, transport: Transport, config: ClientConfig
 ) -> None:
     try:
-        with anyio.fail_after(config.connect_timeout_s), connection.attempt():
+        with real_time.move_on_after(config.connect_timeout_s) as timeout, connection.attempt():
             connection.link = await transport.connect(
                 address, connection, frame_bytes_max=config.limits.send_buffer_bytes_max
             )
             connection.link.immediate = True
+        if timeout.cancelled_caught:
+            raise TimeoutError
     except TimeoutError:
         connection.on_closed(None, f"no connection within {config.connect_timeout_s:g} s")
     except FolkmootError as error:
