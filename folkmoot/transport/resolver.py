@@ -75,7 +75,11 @@ async def system_lookup(host: str) -> list[str]:
 def _addresses_of(host: str) -> list[str]:
     """Call the system's resolver, and alternate the address families (RFC 8305, section 4)."""
     families: dict[int, list[str]] = {}
-    for family, *_, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+    getaddrinfo, monkey = socket.getaddrinfo, sys.modules.get("gevent.monkey")
+    if monkey is not None and not monkey.is_module_patched("threading"):
+        # In a native thread, gevent's version would leak a hub and its descriptors.
+        getaddrinfo = monkey.get_original("socket", "getaddrinfo")
+    for family, *_, address in getaddrinfo(host, 0, type=socket.SOCK_STREAM):
         scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""
         families.setdefault(family, []).append(f"{address[0]}{scope}")
     return [ip for ip in dict.fromkeys(chain(*zip_longest(*families.values()))) if ip]
