@@ -330,7 +330,7 @@ async def test_being_cancelled_still_tells_receivers(world: World) -> None:
         (b"HTTP/1", "this port speaks HTTP: use the server's client port, 7400 by default"),
         (encode_frame(REFUSED, b""), "frame type 99 is not spoken here"),
     ],
-    ids=["oversized", "undersized", "by the receiver"],
+    ids=["oversized", "undersized", "http", "by the receiver"],
 )
 async def test_refused_bytes_close_that_link_only(world: World, data: bytes, reason: str) -> None:
     async with world.pair() as pair:
