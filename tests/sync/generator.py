@@ -183,6 +183,7 @@ class Writer:
 
     def __init__(self) -> None:
         self.imports: dict[str, str] = {
+            "tzinfo": "datetime",
             "Proxy": "folkmoot.sync.proxy",
             "ClusterBase": "folkmoot.sync.proxy",
             "instead": "folkmoot.core.usage_hints",

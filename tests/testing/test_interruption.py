@@ -51,7 +51,8 @@ def test_all_ends_in_order(
     turn, pending, tasks = Server._turn, [where == "start"], set[asyncio.Task[Any]]()
 
     def interrupted_turn(server: Server, now: float) -> None:
-        if pending[0]:
+        # An earlier test may have left a server running in the thread of `folkmoot.sync`.
+        if pending[0] and threading.current_thread() is threading.main_thread():
             pending[0] = False
             tasks.update(asyncio.all_tasks())
             interrupt()

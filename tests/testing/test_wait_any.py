@@ -78,8 +78,8 @@ def test_what_cannot_be_waited_for_so_is_refused() -> None:
             ((cluster.map("m"),), "only other primitives can be waited for"),
             ((cluster.barrier("b", parties=2).wait,), "only other primitives can be waited for"),
             ((lock.describe,), "Lock.acquire can be waited for"),
-            ((anyio.sleep,), "or methods: wait_any"),
-            ((cluster.locks("a", "b"),), "or methods: wait_any"),
+            ((anyio.sleep,), "or their methods: wait_any"),
+            ((cluster.locks("a", "b"),), "or their methods: wait_any"),
         ):
             with pytest.raises(folkmoot.UsageError, match=message):
                 await cluster.wait_any(*wrong)
