@@ -26,6 +26,7 @@ import asyncio
 import contextlib
 import math
 import sys
+import time
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
@@ -179,7 +180,7 @@ class _AsyncioWakeup(Wakeup):
     the timer alone, and a timer that finds the deadline moved goes to sleep again until then.
     """
 
-    __slots__ = ("_deadline", "_loop", "_now", "_timer", "_timer_at")
+    __slots__ = ("_armed_by", "_deadline", "_loop", "_now", "_timer", "_timer_at")
 
     def __init__(self) -> None:
         super().__init__()
@@ -187,6 +188,8 @@ class _AsyncioWakeup(Wakeup):
         self._now = real_time.monotonic if real_time.has_default_clock() else self._loop.time
         self._deadline = self._timer_at = math.inf
         self._timer: asyncio.TimerHandle | real_time.ThreadTimer | None = None
+        self._armed_by = time.monotonic
+        """A timer that was set before this function was replaced may never fire."""
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         if self._is_set or (timeout_s is not None and timeout_s <= 0):
@@ -195,7 +198,7 @@ class _AsyncioWakeup(Wakeup):
             self._deadline = math.inf if timeout_s is None else self._now() + timeout_s
             if self._parked is not None:
                 self._check_alone()
-            if self._deadline < self._timer_at:
+            if self._deadline < self._timer_at or self._armed_by is not time.monotonic:
                 self._arm()
             self._parked = self._loop.create_future()
             try:
@@ -215,8 +218,10 @@ class _AsyncioWakeup(Wakeup):
     def _arm(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer_at = self._deadline
-        if self._now is not real_time.monotonic:
+        self._timer_at, self._armed_by = self._deadline, time.monotonic
+        if self._deadline == math.inf:
+            self._timer = None
+        elif self._now is not real_time.monotonic:
             self._timer = self._loop.call_at(self._deadline, self._on_timer)
         elif real_time.is_frozen():
             self._timer = real_time.ThreadTimer(self._deadline - self._now(), self._on_timer)

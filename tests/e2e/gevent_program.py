@@ -19,6 +19,7 @@ import threading  # noqa: E402
 from contextlib import contextmanager  # noqa: E402
 
 import folkmoot.sync  # noqa: E402
+from folkmoot.transport.resolver import system_lookup  # noqa: E402
 
 if ORDER == "after_import":
     import folkmoot.transport.credentials
@@ -90,6 +91,14 @@ def other_callers():
     assert done.get(timeout=10) == 2
     subprocess.run(["true"], check=True)  # gevent forks in Python
     assert counter.add(1) == 3
+
+
+def lookups():
+    descriptors = []
+    for _ in range(10):
+        cluster.run(lambda: system_lookup("localhost"))
+        descriptors.append(len(os.listdir("/dev/fd")))
+    assert descriptors[-1] <= descriptors[0], descriptors
 
 
 def blocked_hub():
