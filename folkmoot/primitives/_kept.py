@@ -22,7 +22,7 @@ from folkmoot.core.errors import (
     SessionEnded,
     UsageError,
 )
-from folkmoot.core.session.requests import Request
+from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.session.retry import retry_delay
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives._modify_turns import turn
@@ -90,6 +90,8 @@ class Kept(Generic[V]):
                 raise UsageError(
                     f"{self!r} is not entered, or was left: use `async with ... as me`"
                 )
+            if member.ending is not None:
+                raise member.ending.error(repr(self))
             before, value = (self._value, self._data), change(self._value)
             data = self._values.encode(self.name, value)
             call = self._resource.send(GroupMachine.join, self.name, data, self._request)
@@ -168,6 +170,7 @@ class _Member(Request):
         self.args = args
         self.listed_in = 0
         """The latest session in which a join succeeded."""
+        self.ending: Ending | None = None
         self.leaving: Call[Any] | None = None
 
     @property
@@ -179,6 +182,10 @@ class _Member(Request):
         """Leave the group."""
         name, _, request = self.args()
         self.leaving = self.resource.undo(GroupMachine.leave, name, request)
+
+    def on_end(self, ending: Ending) -> None:
+        """Record why it can no longer be updated."""
+        self.ending = ending
 
     def on_new_session(self) -> None:
         """Join again."""

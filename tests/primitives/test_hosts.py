@@ -182,3 +182,18 @@ async def test_a_second_acquire_waits_for_a_grant_that_was_handed_on(caplog):
         tasks.start_soon(first.release)
         assert (await cluster.lock("l").acquire()).token > first.token
     assert "which this task or thread acquired earlier" in caplog.text
+
+
+def test_a_member_of_a_deleted_group_cannot_return_by_an_update():
+    """Nothing would remove it when its block ends."""
+
+    async def program(a, b):
+        async with a.group("g").join(1) as me:
+            await a.delete("g")
+            me._resource.target.deleted = False  # as if a request by name had created it again
+            me._resource.target.forget()
+            with pytest.raises(folkmoot.ResourceDeleted):
+                await me.update(2)
+        assert not await b.group("g").members()
+
+    run(program)
