@@ -79,7 +79,7 @@ from folkmoot.primitives.value import Value
 from folkmoot.transaction import Transaction
 from folkmoot.transport.address import origin_of
 from folkmoot.transport.link import Transport
-from folkmoot.url import SCHEME
+from folkmoot.url import SCHEME, shared_path
 
 if TYPE_CHECKING:
     from folkmoot.explanation import Explanation
@@ -160,6 +160,7 @@ class Cluster:
         """`client`: one to use in the place of a new one."""
         self._addresses = addresses
         self._data_dir = data_dir
+        self._shared_dir = shared_path(addresses[0]) if addresses else None
         self._machines = tuple(machines)
         surroundings = SURROUNDINGS.get()
         rng = None if surroundings is None else Random(surroundings.random.random())
@@ -242,7 +243,11 @@ class Cluster:
                 await stack.enter_async_context(node)
                 # Earlier clients within the node's process have died with it. Timeouts begin anew
                 # with each start, so a program that runs briefly would never see theirs expire.
-                node.server.replica.router.dead_origin = origin_of(node.client_address)
+                dead = node.server.replica.router.dead_origins = {origin_of(node.client_address)}
+                if self._data_dir is not None:
+                    from folkmoot.shared.layout import Layout
+
+                    dead |= Layout(self._data_dir).dead_origins()
                 self._client.use([node.client_address], node.transport)
             stack.push(self._log_failure)
             await stack.enter_async_context(self._client)
@@ -269,6 +274,12 @@ class Cluster:
 
     def _transport(self) -> AbstractAsyncContextManager[Transport]:
         surroundings = SURROUNDINGS.get()
+        if self._shared_dir is not None:
+            if surroundings is not None:
+                raise UsageError(f"{self!r} cannot be simulated: open the simulation's URL")
+            from folkmoot.shared.transport import open_transport
+
+            return open_transport(self._shared_dir, self._machines)
         if surroundings is not None:
             return surroundings.transport()
         from folkmoot.transport.credentials import credentials_in
@@ -989,15 +1000,18 @@ class Cluster:
         """Another process gets what describes it, and opens a session of its own."""
         if self._addresses is None:
             raise UsageError(f"{self!r} is in this process, and cannot be sent to another one")
-        return _described, (self._addresses, self._client.config)
+        machines = self._machines if self._shared_dir else ()  # it may have to start the server
+        return _described, (self._addresses, self._client.config, machines)
 
     def __repr__(self) -> str:
         if self._addresses is not None:
-            where = SCHEME + ",".join(self._addresses)
+            where = ("" if self._shared_dir else SCHEME) + ",".join(self._addresses)
         else:
             where = f"in {self._data_dir}" if self._data_dir else "in memory"
         return f"<Cluster {where}, {self.state.value}>"
 
 
-def _described(addresses: list[str], config: ClientConfig) -> Cluster:
-    return Cluster(addresses, None, config=config)
+def _described(
+    addresses: list[str], config: ClientConfig, machines: Iterable[type[Machine]] = ()
+) -> Cluster:
+    return Cluster(addresses, None, machines=machines, config=config)

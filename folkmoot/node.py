@@ -52,6 +52,8 @@ class Node:
         rng: The source of randomness.
     """
 
+    _server_type = Server
+
     def __init__(
         self,
         config: NodeConfig | None = None,
@@ -102,7 +104,7 @@ class Node:
                 if config.data_dir is not None
                 else MemoryFiles()
             )
-        self.server = Server(
+        self.server = self._server_type(
             *(config, self._registry, files, transport),
             clock=self._clock,
             # A clock of its own means that it lives in a simulation, with all that it says.

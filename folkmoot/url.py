@@ -1,7 +1,8 @@
 """The argument that a cluster is opened with: servers, a durable node's directory, or memory.
 
 No I/O but one look whether a folder exists. Driven by `folkmoot.open`, and by the command line,
-which takes servers only.
+which takes servers and shared directories. The address of a shared directory is its URL, with an
+absolute path.
 
 A mistyped address must not be mistaken for a directory: the program would run on a private cluster,
 where every lock is granted. Text that looks like an address is therefore refused, even if such a
@@ -14,6 +15,8 @@ from __future__ import annotations
 import contextlib
 import os
 import re
+import sys
+from pathlib import Path
 
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.transport.address import format_address, parse_address
@@ -23,6 +26,8 @@ SECURE_SCHEME = "folkmoots://"
 """The same, and only with certificates."""
 MEMORY = "memory://"
 """One node in this process and its memory, whatever the environment says."""
+SHARED = "shared://"
+"""A directory that the processes of one machine share. The rest of the URL is a literal path."""
 URL_VARIABLE = "FOLKMOOT_URL"
 """The environment's variable that says where the cluster is."""
 DEFAULT_PORT = 7400
@@ -32,7 +37,7 @@ _SLIP_CHARACTERS_MAX = 1000
 _SERVERS = f"write {SCHEME}HOST:PORT,HOST:PORT"
 _ACCEPTED = (
     f"{_SERVERS} for a cluster, ./NAME or a Path for the directory of one "
-    f"durable node, {MEMORY} for one in memory"
+    f"durable node, {MEMORY} for one in memory, {SHARED}./NAME to share a directory"
 )
 _HOST = re.compile(r"[\w.-]+|[0-9a-f:.]+(%\w+)?", re.IGNORECASE)
 _LIKE_AN_ADDRESS = re.compile(
@@ -53,7 +58,7 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
         raise UsageError(f"{said}: {_ACCEPTED}")
     if url == MEMORY:
         return None, None
-    if url.startswith((SCHEME, SECURE_SCHEME)):
+    if url.startswith((SCHEME, SECURE_SCHEME, SHARED)):
         return addresses_of(url), None
     path = os.path.splitdrive(url)[1]  # C:\data has a colon, where there are drives
     if _LIKE_AN_ADDRESS.match(path) or url != url.strip():
@@ -62,6 +67,20 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
     if url.startswith("~"):
         raise UsageError(f"{said}: ~ is not expanded: write Path({url!r}).expanduser()")
     return None, url
+
+
+def shared_path(url: str) -> str | None:
+    """Return the absolute path in a `shared://` URL, or None for any other URL or address."""
+    if not url.startswith(SHARED):
+        return None
+    path = url.removeprefix(SHARED)
+    if sys.platform == "win32":
+        raise UsageError(f"{url!r} needs Linux or macOS: on Windows, use WSL or a cluster")
+    if not path.strip() or "\0" in path:
+        raise UsageError(f"{url!r} has no valid path: write {SHARED}./data or {SHARED}/srv/data")
+    if path.startswith("~"):
+        raise UsageError(f"{url!r}: ~ is not expanded: write the full path")
+    return str(Path(path).absolute())
 
 
 def is_ambiguous(url: object) -> bool:
@@ -98,12 +117,15 @@ def addresses_of(url: str) -> list[str]:
 
     Raises UsageError for all else, also for a directory or memory: only programs can have these.
     """
+    if (path := shared_path(url)) is not None:
+        return [SHARED + path]
     _check_no_password(url)
     if url.startswith(SECURE_SCHEME):
         url = SCHEME + url.removeprefix(SECURE_SCHEME)
     if not url.startswith(SCHEME):
         right = _servers_in(url) or (
-            f"{_SERVERS} in --url or FOLKMOOT_URL; `folkmoot up` starts a cluster here"
+            f"{_SERVERS} in --url or FOLKMOOT_URL; `folkmoot up` starts a cluster here, and "
+            f"{SHARED}PATH opens a directory"
         )
         raise UsageError(f"{url!r} is not a server URL: {right}")
     found = []
@@ -137,6 +159,8 @@ def _instead(url: str) -> str:
     """Say what to write for text that means nothing as it stands."""
     if re.fullmatch(r":?memory:?/*", url.strip()):
         return f"write {MEMORY!r}"
+    if slip := re.fullmatch(r"shared?:(?://)?(\D.*)", url.strip(), re.IGNORECASE):
+        return f"write {SHARED + slip[1]!r}"
     return _servers_in(url) or _ACCEPTED
 
 

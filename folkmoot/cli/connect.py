@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from folkmoot.cli.exits import NoSession
 from folkmoot.core.errors import OperationTimeout
-from folkmoot.url import addresses_of
+from folkmoot.url import addresses_of, shared_path
 
 if TYPE_CHECKING:
     from folkmoot.cli.options import Options
@@ -55,6 +55,11 @@ async def connected(
         yield options.past
         return
     addresses_of(options.url)  # or a mistyped url would be taken as the path of an embedded node
+    if (root := shared_path(options.url)) is not None:
+        from folkmoot.cli import shared_directory
+
+        if not shared_directory.command_adds_data():
+            shared_directory.check_exists(root)
     config = client or options.load().client
     with telling_warnings(options):
         async with folkmoot.open(options.url, config=config) as cluster:

@@ -18,7 +18,9 @@ from folkmoot.core.errors import (
     FolkmootError,
     OtherCluster,
     PermissionDenied,
+    StorageError,
 )
+from folkmoot.url import shared_path
 from folkmoot.views.members import ClusterView, MemberView, merge, newness
 
 
@@ -59,7 +61,7 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
     known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
     if not known:
         for answer in answers.values():
-            if isinstance(answer, ConfigError | PermissionDenied):  # asking again will not help
+            if isinstance(answer, ConfigError | PermissionDenied | StorageError):  # permanent
                 raise answer
         raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
     _check_one_cluster(answers)
@@ -97,6 +99,15 @@ def _check_one_cluster(answers: Mapping[str, Mapping[str, Any] | FolkmootError])
         raise OtherCluster(f"these addresses lead to two clusters, {where}: correct the list")
 
 
+async def _status(address: str, timeout_s: float) -> Any:
+    if (root := shared_path(address)) is None:
+        return await ask(address, "status", timeout_s=timeout_s)
+    from folkmoot.cli import shared_directory
+
+    await shared_directory.keep_serving(root)
+    return shared_directory.with_address(await ask(address, "status", timeout_s=timeout_s), address)
+
+
 async def _ask_all(
     addresses: Sequence[str], timeout_s: float
 ) -> dict[str, Mapping[str, Any] | FolkmootError]:
@@ -104,7 +115,7 @@ async def _ask_all(
 
     async def one(address: str) -> None:
         try:
-            answers[address] = await ask(address, "status", timeout_s=timeout_s)
+            answers[address] = await _status(address, timeout_s)
         except FolkmootError as error:
             answers[address] = error
 

@@ -121,6 +121,7 @@ def server(
     """Run one server, configured by --config, environment variables and flags.
 
     \b
+    folkmoot server --data-dir data
     folkmoot server --config node-1.toml
     folkmoot server --node-id 1 --data-dir data-1 --tls certs/node-1 \\
         --member 1=10.0.0.1:7410,10.0.0.1:7400 \\
@@ -128,6 +129,8 @@ def server(
         --member 3=10.0.0.3:7410,10.0.0.3:7400
     folkmoot server --data-dir data --address 10.0.0.4:7410,10.0.0.4:7400 \\
         --join 10.0.0.1:7400 --tls certs/node-4
+
+    With --data-dir alone, the server listens on 127.0.0.1:7400 and also serves shared://DIR.
 
     With --member, the cluster forms once all initial members are running. With --address alone,
     the server creates a single-member cluster. With --join, it copies the data of an existing
@@ -143,7 +146,7 @@ def server(
     from folkmoot.transport.descriptors import raise_limit
 
     require_posix("a server")
-    config = server_config(options, **given)
+    config = server_config(options, standalone=True, **given)
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
     raise_limit()
@@ -192,10 +195,12 @@ def member_config(
     more: Mapping[str, object] | None = None,
     *,
     embedded: bool = False,
+    standalone: bool = False,
 ) -> NodeConfig:
     """Put flags above environment and file. Raises ConfigError, also for what makes no server.
 
     `embedded`: for the one node of `folkmoot.open(DIR)`, which has no members to name.
+    `standalone`: a data directory without addresses is enough.
     """
     from folkmoot import config_sources
     from folkmoot.core.errors import ConfigError
@@ -218,7 +223,8 @@ def member_config(
         )
     if embedded:
         config = attrs.evolve(config, members=(config.member(),))
-    check(config)
+    if not (standalone and config.data_dir):
+        check(config)
     return config
 
 
@@ -243,7 +249,7 @@ def check(config: NodeConfig) -> None:
 
     if config.is_embedded:
         raise ConfigError(
-            "no members are configured. For a single server, pass --address "
+            "no members are configured. For a single server, pass --data-dir DIR --address "
             "127.0.0.1:7410,127.0.0.1:7400. For a cluster, pass --config FILE, or --member for "
             "each server, or --address with --join"
         )
@@ -301,9 +307,10 @@ async def serve(
     from folkmoot.core.errors import ConfigError
     from folkmoot.core.state.machine_faults import MachineMissing
     from folkmoot.node import Node
+    from folkmoot.shared.standalone import StandaloneNode
 
     collect_rarely()
-    node = Node(config, machines=machines)
+    node = (StandaloneNode if config.is_embedded else Node)(config, machines=machines)
     try:
         async with _shown(node), node, anyio.create_task_group() as tasks:
             set_aside()

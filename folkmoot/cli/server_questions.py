@@ -24,6 +24,7 @@ from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.tls import Tls
 from folkmoot.transport.tls_hint import with_tls_hint
+from folkmoot.url import shared_path
 
 _FRAME_BYTES_MAX = 16 << 20
 _NAME = "folkmoot command line"
@@ -130,7 +131,7 @@ class Conversation:
                 self._answers.append((frame_type, body))
 
     def _lost(self, reason: str) -> ConnectionLost:
-        is_plaintext = not isinstance(self._stream, SecureStream)
+        is_plaintext = not (isinstance(self._stream, SecureStream) or shared_path(self.address))
         reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
         return ConnectionLost(f"{self.address}: {reason}")
 
@@ -151,6 +152,21 @@ def _read_once(config: TlsConfig) -> Credentials | None:
     return credentials_in(config)
 
 
+async def _connect(address: str) -> ByteStream:
+    if (root := shared_path(address)) is not None:
+        from folkmoot.cli import shared_directory
+
+        return await shared_directory.connect(root)
+    host, port = parse_address(address)
+    credentials = _read_once(_tls())
+    stream = await anyio.connect_tcp(host, port)
+    if credentials is None:
+        return stream
+    secured = SecureStream(stream, Tls(credentials, accepts=False))
+    await secured.shake_hands()
+    return secured
+
+
 @asynccontextmanager
 async def conversation(
     address: str, *, timeout_s: float, who: Expected = ANYONE
@@ -158,14 +174,9 @@ async def conversation(
     """Connect to the one server at `address`. Raises OtherCluster or ConnectionLost for another
     one than is expected.
     """
-    host, port = parse_address(address)
-    credentials = _read_once(_tls())
     try:
         with anyio.fail_after(timeout_s):
-            stream: ByteStream = await anyio.connect_tcp(host, port)
-            if credentials is not None:
-                stream = secured = SecureStream(stream, Tls(credentials, accepts=False))
-                await secured.shake_hands()
+            stream = await _connect(address)
     except TimeoutError:
         raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
     except UnicodeError as error:

@@ -18,7 +18,7 @@ from folkmoot.views.units import duration, size
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from folkmoot.views.members import ClusterView
+    from folkmoot.views.members import ClusterView, MemberView
 
 ASK_TIMEOUT_S = 1.0
 """A member that has not answered by then is shown as down."""
@@ -97,15 +97,32 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
 
 async def show_members(options: Options) -> int:
     """Print the members once."""
+    from folkmoot.url import shared_path
+
+    server = None
+    if (root := shared_path(options.url)) is not None:
+        from folkmoot.cli.shared_directory import describe_server
+
+        server = await describe_server(root, options.timeout)
     view = await _look(options)
     out = options.out
+    shared = server and {**server, "clients": (await _sessions(options, view))[1]}
     if out.as_json:
-        out.show(view.as_data())
+        out.show(view.as_data() | ({"shared": shared} if shared else {}))
     elif out.is_terminal:
         out.console().print(render(view))
     else:
         out.table(rows(view), COLUMNS)
+    if shared:
+        _show_processes(options, shared)
     return ExitCode.OK if view.leader else ExitCode.UNAVAILABLE
+
+
+def _show_processes(options: Options, shared: Mapping[str, Any]) -> None:
+    kind = "a background server" if shared["background"] else "`folkmoot server`"
+    options.notice(f"served by {kind}, pid {shared['pid']}")
+    for client in shared["clients"]:
+        options.notice(f"client {client['name']!r}, session {client['session_id']}")
 
 
 async def watch_members(options: Options, interval_s: float) -> int:
@@ -132,15 +149,22 @@ async def watch_members(options: Options, interval_s: float) -> int:
             await anyio.sleep(interval_s)
 
 
-async def show_sessions(options: Options) -> int:
-    """Print the sessions that the leader knows, or else the first server that answers."""
+async def _sessions(
+    options: Options, view: ClusterView
+) -> tuple[MemberView, list[dict[str, object]]]:
+    """Return the sessions that the leader knows, or else the first server that answers."""
     from folkmoot.cli.members import ask_member
 
-    view = await _look(options)
     member = view.leader or next(member for member in view.members if member.status)
     found: list[dict[str, object]] = await ask_member(
         member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout, or_any=True
     )
+    return member, found
+
+
+async def show_sessions(options: Options) -> int:
+    """Print the open sessions."""
+    member, found = await _sessions(options, await _look(options))
     columns = {
         "session_id": "session",
         "name": "client",

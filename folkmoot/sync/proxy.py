@@ -144,8 +144,8 @@ class ClusterBase:
             raise UsageError(
                 f"{session.cluster!r} belongs to process {session.process.number}, and this is its "
                 f"fork {os.getpid()}: locks in one process keep no other out. Let them share "
-                "servers (`folkmoot up`, then open folkmoot://...), or open one in each process, "
-                "after the fork, if that is meant"
+                "a directory (shared://./data) or servers (folkmoot://...), or open one in each "
+                "process, after the fork, if that is meant"
             )
         return session.cluster.again()
 

@@ -109,7 +109,7 @@ class Router:
         self._expiry = SessionExpiry(raft)
         self.is_unsettled: Callable[[float], bool] = lambda now: False
         """Whether what is proposed now is to have FLAG_UNSETTLED."""
-        self.dead_origin = ""
+        self.dead_origins: set[str] = set()
         """Set by who knows that all clients of an origin have died. Their sessions are closed
         before anything else is proposed, but for those that wait for an heir.
         """
@@ -215,10 +215,10 @@ class Router:
         allow.
         """
         groups: list[Group] = []
-        if self.dead_origin:
-            dead = [one for one in self.multiplexer.sessions if one.origin == self.dead_origin]
+        if self.dead_origins:
+            dead = [one for one in self.multiplexer.sessions if one.origin in self.dead_origins]
             groups += [encode_close(one.id) for one in dead if one.heir is None]
-            self.dead_origin = ""
+            self.dead_origins = set()
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
         if self._forwarded:
             fresh = self._take_all_forwarded() + fresh

@@ -112,8 +112,8 @@ class DirectoryLock:
         with contextlib.suppress(OSError):
             holder = (self._root / _NAME).read_text("utf-8", "replace").strip()
         return DirectoryLocked(
-            f"{self._root} is held by {holder or 'another process'}: one process per data "
-            "directory; stop that one, or choose another directory"
+            f"{self._root} is held by {holder or 'another process'}: stop that process, or "
+            f"open shared://{self._root} in every process to share the directory"
         )
 
 

@@ -1,0 +1,75 @@
+"""How commands use a `shared://` URL."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import anyio
+import click
+from anyio.abc import UNIXSocketStream
+
+from folkmoot.core.errors import ConnectionLost
+from folkmoot.shared import directory, sockets
+from folkmoot.shared.attachment import Attachment
+from folkmoot.shared.control import query
+from folkmoot.shared.layout import Layout
+
+_ADDING = frozenset(
+    {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
+)
+"""The commands, and the actions of `counter` and `latch`, that create a missing directory."""
+
+
+def command_adds_data() -> bool:
+    """Whether the current command is useful on an empty directory."""
+    context = click.get_current_context()
+    return context.params.get("action", context.command.name) in _ADDING
+
+
+def check_exists(root: str) -> None:
+    """Raise StorageError unless the directory has data, or a server is creating it."""
+    directory.validate(root)
+    if not Layout(root).exists():
+        directory.require_data(root)
+
+
+async def keep_serving(root: str) -> None:
+    """Keep a server running until the current command ends."""
+    context, key = click.get_current_context(), f"folkmoot.shared:{root}"
+    if key not in context.meta:
+        check_exists(root)
+        attachment = context.meta[key] = Attachment(root)
+        context.call_on_close(lambda: anyio.run(attachment.detach))
+    with anyio.CancelScope() as waiting:
+        await context.meta[key].ensure_server(on_silence=waiting.cancel)
+
+
+async def connect(root: str) -> UNIXSocketStream:
+    """Connect to the running server. Raises OSError."""
+    return await UNIXSocketStream.from_socket(sockets.connect(Layout(root).socket))
+
+
+def with_address(status: Mapping[str, Any], url: str) -> Mapping[str, Any]:
+    """List the server under the URL that reached it. A background server has no other address."""
+    members = [
+        {**one, "client_address": url} if one["node_id"] == status["node_id"] else one
+        for one in status["members"]
+    ]
+    return {**status, "members": members}
+
+
+async def describe_server(root: str, timeout_s: float) -> dict[str, object]:
+    """Return which process serves the directory, without starting one."""
+    check_exists(root)
+    layout = Layout(root)
+    with anyio.move_on_after(timeout_s):
+        while layout.has_server():
+            if (server := await query(layout)) is not None and not server.stopping:
+                return {"pid": server.pid, "background": server.background}
+            await anyio.sleep(0.05)
+        raise ConnectionLost(f"no process has shared://{root} open, so no server is running")
+    raise ConnectionLost(
+        f"the server for shared://{root} did not answer within {timeout_s:g} s: check the process "
+        f"named in {root}/LOCK"
+    )

@@ -1,0 +1,111 @@
+"""One client's use of a shared directory: it keeps a server running until it detaches."""
+
+from __future__ import annotations
+
+import os
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import anyio
+
+from folkmoot.core.errors import StorageError
+from folkmoot.core.state.machine import Machine
+from folkmoot.shared import directory
+from folkmoot.shared.boot import Mode
+from folkmoot.shared.control import ServerInfo, check_compatible, query
+from folkmoot.shared.launcher import Launcher, interpreter
+from folkmoot.shared.layout import POLL_S, FileLock, Layout
+
+SPAWN_WAIT_S = 0.5
+"""A client gives another one to two times this long to launch the server. It may be paused."""
+SILENCE_S = 2.0
+"""A server that has not replied by then is treated as paused."""
+EXIT_TIMEOUT_S = 10.0
+
+
+class Attachment:
+    """Holds a client's locks, and starts or replaces the server."""
+
+    def __init__(self, root: str, machines: Sequence[type[Machine]] = ()) -> None:
+        keyring = os.environ.get("FOLKMOOT_STORAGE_KEYRING", "")
+        self.layout = Layout(root)
+        self._launcher = Launcher(self.layout, machines, keyring)
+        self._own = ServerInfo.of(machines, keyring)
+        self._last_server: ServerInfo | None = None
+
+    async def ensure_server(self, on_silence: Callable[[], None] = lambda: None) -> None:
+        """Wait until a suitable server is listening. Call this before each connection.
+
+        `on_silence` is called whenever a server fails to reply in time.
+        """
+        try:
+            await self._prepare()
+            await _share(self.layout.users)
+            self._last_server = await self._find_server(on_silence)
+            await _share(self.layout.sessions)
+        except OSError as error:
+            raise StorageError(f"cannot share {self.layout.root}: {error}") from error
+
+    async def detach(self) -> None:
+        """Release the directory. The last client waits for the background server to exit."""
+        layout = self.layout
+        with anyio.move_on_after(EXIT_TIMEOUT_S, shield=True), suppress(OSError):
+            layout.sessions.release()
+            layout.users.release()
+            while layout.has_server():
+                server = await query(layout)
+                if server is not None and not server.stopping:
+                    return
+                await anyio.sleep(POLL_S)
+
+    async def _prepare(self) -> None:
+        layout = self.layout
+        directory.validate(layout.root)
+        if self._last_server is not None:
+            directory.require_data(layout.root)  # never recreate a deleted directory
+        elif not layout.exists():  # fail before creating anything
+            interpreter()
+            if self._own.machines:
+                await self._launcher.launch("check")
+        directory.create(layout)
+
+    async def _find_server(self, on_silence: Callable[[], None]) -> ServerInfo:
+        layout, own = self.layout, self._own
+        # Only once: the release on disk may be older than the one that this process imported.
+        may_upgrade = self._last_server is None
+        while True:
+            with anyio.move_on_after(SILENCE_S) as asking:
+                server = await query(layout)
+            if asking.cancelled_caught:
+                on_silence()
+            elif server is None or server.stopping:
+                await self._launch("start", layout.has_server)
+            else:
+                check_compatible(layout.root, own, server)
+                is_outdated = may_upgrade and server.is_older(own) and own.can_replace(server)
+                if not is_outdated and not server.lacks(own):
+                    return server
+                if await self._launch("replace", layout.starting.is_held):
+                    may_upgrade = False
+
+    async def _launch(self, mode: Mode, is_under_way: Callable[[], bool]) -> bool:
+        """Launch a server, unless another client does. Return whether this one did."""
+        last, spawn = self._last_server, self.layout.spawn
+        # Clients with all the machines of the previous server, and its release, go first.
+        defers = last is not None and (self._own.lacks(last) or self._own.is_older(last))
+        deadline = anyio.current_time() + SPAWN_WAIT_S * random.SystemRandom().uniform(1, 2)
+        try:
+            while not is_under_way():
+                if anyio.current_time() >= deadline or (not defers and spawn.try_acquire()):
+                    return await self._launcher.launch(mode)
+                await anyio.sleep(POLL_S)
+        finally:
+            spawn.release()
+        await anyio.sleep(2 * POLL_S)
+        return False
+
+
+async def _share(lock: FileLock) -> None:
+    while not lock.try_acquire(shared=True):  # noqa: ASYNC110 - another process
+        await anyio.sleep(POLL_S)

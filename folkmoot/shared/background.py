@@ -1,0 +1,94 @@
+"""The background server: an embedded node in its own process, which exits when it is not needed."""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from importlib.util import find_spec
+from logging.handlers import RotatingFileHandler
+from pkgutil import resolve_name
+
+import anyio
+
+from folkmoot.cli.garbage_collector import collect_rarely, keep_giving_back, set_aside
+from folkmoot.core import loggers
+from folkmoot.core.config import NodeConfig, StorageConfig
+from folkmoot.core.errors import UsageError
+from folkmoot.core.state.machine import Machine
+from folkmoot.node import Node
+from folkmoot.shared.control import ServerInfo
+from folkmoot.shared.host import Host, take_over
+from folkmoot.shared.layout import Layout
+from folkmoot.transport.descriptors import raise_limit
+
+log = loggers.server
+
+LOG_BYTES_MAX = 1 << 20
+"""The size at which the log is rotated. One earlier file is kept."""
+
+
+def load_machines(versions: Mapping[str, int]) -> list[type[Machine]]:
+    """Import each `module:Class`, in at least the given version. Raises UsageError."""
+    machines = []
+    for name, version in versions.items():
+        try:
+            kind = resolve_name(name)
+        except (Exception, SystemExit) as error:
+            raise UsageError(
+                f"the shared:// server cannot import the machine {name} ({type(error).__name__}: "
+                f"{error}): define it in a module that can be imported on its own"
+            ) from error
+        if kind.type_version < version:
+            raise UsageError(
+                f"the machine {name} has version {kind.type_version} on disk, but {version} in "
+                "this process: restart the process"
+            )
+        machines.append(kind)
+    return machines
+
+
+def run(
+    layout: Layout, machines: Sequence[type[Machine]], keyring: str, ready: Callable[[], None]
+) -> None:
+    """Serve until idle, replaced or terminated. The caller holds STARTING."""
+    os.chdir("/")
+    os.umask(0o077)
+    raise_limit()
+    gc.freeze()
+    gc.enable()
+    collect_rarely()
+    logging.basicConfig(
+        handlers=[RotatingFileHandler(layout.log, maxBytes=LOG_BYTES_MAX, backupCount=1)],
+        level=logging.INFO,
+        format="%(asctime)s %(process)d %(levelname)-7s %(message)s",
+        force=True,
+    )
+    config = NodeConfig(data_dir=layout.root, storage=StorageConfig(keyring=keyring))
+    arguments = layout, Node(config, machines=machines), ServerInfo.of(machines, keyring), ready
+    try:
+        anyio.run(_serve, *arguments, backend_options={"use_uvloop": bool(find_spec("uvloop"))})
+    except Exception:
+        log.exception("the server failed")
+        raise
+
+
+async def _serve(layout: Layout, node: Node, info: ServerInfo, ready: Callable[[], None]) -> None:
+    await take_over(layout)
+    async with node, anyio.create_task_group() as tasks:
+        set_aside()
+        host = Host(layout, node, info)
+        tasks.start_soon(keep_giving_back)
+        tasks.start_soon(_stop_on_signal, host)
+        await tasks.start(host.run)
+        ready()
+        await node.wait_stopped()
+        tasks.cancel_scope.cancel()
+
+
+async def _stop_on_signal(host: Host) -> None:
+    with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+        async for number in signals:
+            host.stop(signal.Signals(number).name)

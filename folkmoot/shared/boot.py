@@ -1,0 +1,77 @@
+"""The entry point of a background server: detach, win the right to start, report to the launcher.
+
+It imports little before it takes its lock, so a redundant server costs little. After an upgrade, a
+client of the previous release may run this code: keep the request and the reports compatible.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+from contextlib import suppress
+from typing import Any, Literal, NoReturn
+
+from folkmoot.shared.layout import Layout
+
+Mode = Literal["start", "replace", "check"]
+"""`replace` takes over from a running server. `check` only imports the machines."""
+REQUEST_VARIABLE = "_FOLKMOOT_SHARED_SERVER"
+MARKER = b"\nfolkmoot-report "
+
+
+def main(request: dict[str, Any]) -> NoReturn:
+    """Run the server that `request` describes."""
+    gc.disable()  # imports create no garbage
+    launcher = _detach()
+
+    def report(*fields: str) -> None:
+        with suppress(OSError):  # the launcher may be gone
+            os.write(launcher, MARKER + json.dumps(fields).encode() + b"\n")
+
+    layout, mode = Layout(request["root"]), request["mode"]
+    try:
+        if mode != "check" and not _may_start(layout, mode):
+            report("busy")
+            os._exit(0)
+        report("starting")
+        from folkmoot.shared import background
+
+        machines = background.load_machines(request["machines"])
+        if mode == "check":
+            report("ready")
+        else:
+            background.run(layout, machines, request["keyring"], lambda: report("ready"))
+    except Exception as error:  # noqa: BLE001 - the launcher raises it
+        report("failed", *_describe(layout, error))
+        os._exit(1)
+    os._exit(0)
+
+
+def _may_start(layout: Layout, mode: Mode) -> bool:
+    return layout.starting.try_acquire() and (mode == "replace" or layout.serving.try_acquire())
+
+
+def _detach() -> int:
+    """Leave the client's process tree and close its files. Return the pipe to the launcher."""
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        if descriptor > 2:
+            with suppress(OSError):
+                os.close(descriptor)
+    if os.fork():
+        os._exit(0)
+    launcher, null = os.dup(1), os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null, 1)
+    os.dup2(null, 2)
+    os.close(null)
+    return launcher
+
+
+def _describe(layout: Layout, error: Exception) -> tuple[str, str]:
+    from folkmoot.core.errors import FolkmootError, StorageError
+
+    while isinstance(error, ExceptionGroup):
+        error = error.exceptions[0]
+    if isinstance(error, FolkmootError):
+        return error.code, Exception.__str__(error)
+    return StorageError.code, f"the server for {layout.root} failed: {error!r}; see {layout.log}"

@@ -1,0 +1,139 @@
+"""Serving a directory's sockets, in a background server or in `folkmoot server`. asyncio only."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import anyio
+import attrs
+from anyio.abc import TaskStatus
+
+from folkmoot.core import loggers
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import DirectoryLocked
+from folkmoot.core.state.policy import LOCAL
+from folkmoot.node import Node
+from folkmoot.shared import directory, sockets
+from folkmoot.shared.control import ServerInfo, query
+from folkmoot.shared.layout import POLL_S, Layout
+from folkmoot.transport.address import origin_of
+from folkmoot.transport.base import BaseTransport
+from folkmoot.transport.descriptors import room_for_links
+from folkmoot.transport.protocol_link import ProtocolLink
+
+log = loggers.server
+
+CHECK_INTERVAL_S = 0.2
+TAKEOVER_TIMEOUT_S = 30.0
+
+
+async def take_over(layout: Layout) -> None:
+    """Take STARTING and SERVING, asking a background server to exit. Raises DirectoryLocked."""
+    with anyio.move_on_after(TAKEOVER_TIMEOUT_S) as waiting:
+        while not layout.starting.try_acquire():  # noqa: ASYNC110 - another process
+            await anyio.sleep(POLL_S)
+        while not layout.serving.try_acquire():
+            layout.takeover.try_acquire()
+            server = await query(layout)
+            if server is not None and not server.background:
+                raise DirectoryLocked(
+                    f"{layout.root} is held by `folkmoot server`, pid {server.pid}: stop that "
+                    "server, or choose another directory"
+                )
+            await anyio.sleep(POLL_S)
+    layout.takeover.release()
+    if waiting.cancelled_caught:
+        raise DirectoryLocked(
+            f"the server for {layout.root} did not exit within {TAKEOVER_TIMEOUT_S:g} s: stop the "
+            f"process named in {layout.root}/LOCK"
+        )
+    if not directory.has_data(layout.root):
+        directory.sync_parents(layout.root)
+
+
+class Host:
+    """Connects the sockets to a running node, and stops a background node that is not needed."""
+
+    def __init__(self, layout: Layout, node: Node, info: ServerInfo) -> None:
+        self._layout = layout
+        self._origin = layout.origin()
+        self._node = node
+        self._info = info
+        self._stopping = anyio.Event()
+        self._links = BaseTransport(send_buffer_bytes_max=node.config.limits.send_buffer_bytes_max)
+        self._buffer = memoryview(bytearray(256 << 10))
+
+    async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
+        """Serve until cancelled. Call `take_over` before starting the node."""
+        layout, replica = self._layout, self._node.server.replica
+        replica.connections_max = min(replica.connections_max, room_for_links())
+        if replica.raft.configuration.is_alone(replica.node_id):
+            embedded = origin_of(NodeConfig(node_id=replica.node_id).member().client_address)
+            replica.router.dead_origins = {embedded, *layout.dead_origins()}
+        with sockets.listening(layout.socket) as data, sockets.listening(layout.control) as control:
+            async with self._links, anyio.create_task_group() as tasks:
+                tasks.start_soon(_accept, data, self._serve_client)
+                tasks.start_soon(_accept, control, self._describe)
+                layout.starting.release()
+                log.info("serving shared://%s", layout.root)
+                task_status.started()
+                while not self._stopping.is_set():
+                    self._stop_if_unneeded()
+                    with anyio.move_on_after(CHECK_INTERVAL_S):
+                        await self._stopping.wait()
+                await self._node.stop()
+
+    def stop(self, reason: str) -> None:
+        """Begin to stop the node. Idempotent."""
+        if not self._stopping.is_set():
+            log.info("stopping: %s", reason)
+            self._stopping.set()
+
+    def _stop_if_unneeded(self) -> None:
+        layout = self._layout
+        if not self._info.background or self._stopping.is_set():
+            return
+        has_sockets = os.path.exists(layout.socket) and os.path.exists(layout.control)
+        if not has_sockets or not layout.serving.is_intact():
+            self.stop(f"files in {layout.path} were moved or deleted")
+        elif layout.takeover.is_held():
+            self.stop("another server is taking over")
+        elif layout.users.try_acquire():  # held until exit, so a new client waits for that
+            self.stop("no process has the directory open")
+
+    async def _describe(self, sock: socket.socket, pid: int) -> None:
+        self._stop_if_unneeded()
+        info = attrs.evolve(self._info, stopping=self._stopping.is_set())
+        with sock, suppress(ConnectionError):
+            sock.sendall(info.encode())
+
+    async def _serve_client(self, sock: socket.socket, pid: int) -> None:
+        def connected(link: ProtocolLink) -> None:
+            link.remote, link.identity = f"{self._origin}:{pid}", LOCAL
+            self._links.accept(link, self._node.server.incoming.accept_client, self._layout.socket)
+
+        limit = self._node.config.limits.hello_bytes_max
+        link = ProtocolLink(self._links, self._buffer, limit, None, connected)
+        with anyio.CancelScope(shield=True):  # until the link owns the socket
+            await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
+
+
+async def _accept(
+    listener: socket.socket, serve: Callable[[socket.socket, int], Awaitable[None]]
+) -> None:
+    while True:
+        await anyio.wait_readable(listener)
+        sock = None
+        try:
+            sock, _ = listener.accept()
+            sock.setblocking(False)
+            await serve(sock, sockets.check_peer(sock))
+        except OSError as error:
+            if sock is not None:
+                sock.close()
+            log.warning("rejected a connection to the directory's socket: %s", error)
+            await anyio.sleep(POLL_S)

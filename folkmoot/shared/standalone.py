@@ -1,0 +1,97 @@
+"""`folkmoot server --data-dir DIR` without addresses: one member that also serves the socket."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from pathlib import Path
+from types import TracebackType
+from typing import Self
+
+import anyio
+import attrs
+
+from folkmoot.core import loggers
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import ConfigError, StorageError
+from folkmoot.core.raft import Configuration
+from folkmoot.core.server.server import Server
+from folkmoot.core.state.machine import Machine
+from folkmoot.node import Node
+from folkmoot.shared import directory
+from folkmoot.shared.control import ServerInfo
+from folkmoot.shared.host import Host, take_over
+from folkmoot.shared.layout import Layout
+from folkmoot.transport.address import format_address, parse_address
+from folkmoot.url import DEFAULT_PORT
+
+DEFAULT_PEER_PORT = 7410
+
+
+class _StandaloneServer(Server):
+    def _check_members(self, present: Configuration) -> None:
+        """A forgotten flag must not move a member of a larger cluster to the default address."""
+        super()._check_members(present)
+        config = self.config
+        known = present.members.get(config.node_id)
+        is_unmoved = known is not None and known.peer_address == config.peer_address
+        if not is_unmoved and present.members.keys() != {config.node_id}:
+            raise ConfigError(
+                f"{config.data_dir} belongs to member {config.node_id} of a cluster with other "
+                "members: pass its --address, --member or --config"
+            )
+
+
+class StandaloneNode(Node):
+    """A node on loopback that replaces the directory's background server, if one is running."""
+
+    _server_type = _StandaloneServer
+
+    def __init__(self, config: NodeConfig, *, machines: Sequence[type[Machine]]) -> None:
+        config = attrs.evolve(
+            config,
+            peer_address=_advertised(config.peer_listen, DEFAULT_PEER_PORT),
+            client_address=_advertised(config.client_listen, DEFAULT_PORT),
+        )
+        super().__init__(config, machines=machines)
+        self._layout = Layout(str(Path(config.data_dir or "").absolute()))
+        self._info = attrs.evolve(ServerInfo.of(machines, config.storage.keyring), background=False)
+
+    async def __aenter__(self) -> Self:
+        layout = self._layout
+        async with AsyncExitStack() as stack:
+            for lock in layout.serving, layout.starting, layout.takeover:
+                stack.callback(lock.release)
+            if can_share := self._prepare():
+                await take_over(layout)
+            await super().__aenter__()
+            stack.push_async_exit(super().__aexit__)
+            if can_share:
+                tasks = await stack.enter_async_context(anyio.create_task_group())
+                stack.callback(tasks.cancel_scope.cancel)
+                await tasks.start(Host(layout, self, self._info).run)
+            self._stack = stack.pop_all()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:
+        return await self._stack.__aexit__(kind, error, trace)
+
+    def _prepare(self) -> bool:
+        try:
+            directory.validate(self._layout.root)
+            directory.create(self._layout)
+        except (StorageError, OSError) as error:
+            loggers.server.warning("serving TCP only, not shared://: %s", error)
+            return False
+        return True
+
+
+def _advertised(listen: str, default_port: int) -> str:
+    host, port = parse_address(listen or f"127.0.0.1:{default_port}")
+    wildcards = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - nothing binds here
+    return format_address(wildcards.get(host, host), port)

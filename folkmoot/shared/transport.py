@@ -1,0 +1,107 @@
+"""The client's transport to a shared directory."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import anyio
+from anyio.abc import UNIXSocketStream
+
+from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
+from folkmoot.core.state.machine import Machine
+from folkmoot.core.state.policy import LOCAL
+from folkmoot.shared import sockets
+from folkmoot.shared.attachment import Attachment
+from folkmoot.transport.address import cause_of
+from folkmoot.transport.backend import running_backend
+from folkmoot.transport.base import BaseLink, BaseTransport
+from folkmoot.transport.link import Link, Listener, OnLink, Receiver, Transport
+from folkmoot.transport.protocol_link import ProtocolLink
+from folkmoot.transport.stream_link import StreamLink
+from folkmoot.url import shared_path
+
+RETRY_S = 1.0
+"""The pause after a server failed to start."""
+
+
+@asynccontextmanager
+async def open_transport(root: str, machines: Sequence[type[Machine]]) -> AsyncIterator[Transport]:
+    """Attach to a directory for the duration of the block. Raises what keeps its server down."""
+    attachment = Attachment(root, machines)
+    try:
+        # Leave a paused server to the client, whose calls have timeouts.
+        with anyio.CancelScope() as waiting:
+            await attachment.ensure_server(on_silence=waiting.cancel)
+        async with _SharedTransport(attachment) as transport:
+            yield transport
+    finally:
+        await attachment.detach()
+
+
+class _Search:
+    """One search for a server. It outlives connection attempts, which time out sooner."""
+
+    def __init__(self) -> None:
+        self.done = anyio.Event()
+        self.error: FolkmootError | None = None
+
+
+class _SharedTransport(BaseTransport):
+    def __init__(self, attachment: Attachment) -> None:
+        super().__init__()
+        self._attachment = attachment
+        self._search: _Search | None = None
+        self._buffer = memoryview(bytearray(256 << 10))
+
+    @property
+    def can_write_at_once(self) -> bool:
+        return running_backend() == "asyncio"
+
+    async def listen(
+        self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
+    ) -> Listener:
+        raise UsageError(f"a shared:// client cannot listen on {address}")
+
+    async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
+        tasks = self._open()
+        if shared_path(address) is None:  # another member of an operator's cluster
+            raise ConnectionLost("a shared:// client uses only the directory's server")
+        if (search := self._search) is None:
+            search = self._search = _Search()
+            tasks.start_soon(self._find_server, search)
+        await search.done.wait()
+        if search.error is not None:
+            raise ConnectionLost(str(search.error))
+        try:
+            sock = sockets.connect(self._attachment.layout.socket)
+            with anyio.CancelScope(shield=True):  # until the link owns the socket
+                link = await self._link(sock, receiver, frame_bytes_max)
+        except (OSError, ValueError) as error:
+            raise ConnectionLost(f"cannot connect to {address}: {cause_of(error)}") from error
+        link.remote, link.identity = address, LOCAL
+        return link
+
+    async def _find_server(self, search: _Search) -> None:
+        try:
+            await self._attachment.ensure_server()
+        except FolkmootError as error:
+            search.error = error
+        search.done.set()
+        if search.error is not None:
+            await anyio.sleep(RETRY_S)
+        self._search = None
+
+    async def _link(self, sock: socket.socket, receiver: Receiver, limit: int) -> BaseLink:
+        if running_backend() == "trio":
+            streamed = StreamLink(self, await UNIXSocketStream.from_socket(sock), "", limit)
+            streamed.hand_out(receiver)
+            self._running().start_soon(streamed.run)
+            return streamed
+        link = ProtocolLink(self, self._buffer, limit, None)
+        await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=sock)
+        link.hand_out(receiver)
+        link.start_reading()
+        return link

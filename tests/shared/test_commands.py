@@ -1,0 +1,88 @@
+"""The command line on a shared directory, and the steps from there to a cluster."""
+
+import json
+import re
+import shlex
+
+import anyio
+import pytest
+
+import folkmoot.sync
+from folkmoot.cli.app import run
+from folkmoot.cli.processes import free_ports
+from folkmoot.shared.control import query
+from tests.shared.conftest import ROOT, wait_until
+
+
+@pytest.mark.parametrize(
+    "command", ["status", "ls", "get m k", "counter n", "latch l", "member ls", "queue next q"]
+)
+def test_reading_creates_no_directory(shared, capfd, command):
+    assert run(["--url", shared.url, *command.split()]) != 0
+    assert "no Folkmoot data directory" in capfd.readouterr().err
+    assert not shared.path.exists()
+
+
+@pytest.mark.slow
+def test_commands_start_a_server_and_status_lists_processes(shared):
+    assert shared.cli("counter", "n", "add") == (0, "1\n")
+    assert shared.cli("snapshot", "save", "backup")[0] == 0
+    assert not shared.layout.has_server()
+    assert "no server is running" in shared.cli("status")[1]
+    with shared.open(name="web") as cluster:
+        assert cluster.counter("n").get() == 1
+        status = json.loads(shared.cli("--json", "status")[1])["shared"]
+        assert status["pid"] == shared.server_pid
+        assert [client["name"] for client in status["clients"]] == ["web"]
+
+
+def standalone(shared):
+    client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
+    flags = "--set", f"client_listen={client}", "--set", f"peer_listen={peer}"
+    return client, ("server", "--data-dir", shared.path, *flags)
+
+
+@pytest.mark.slow
+def test_an_operators_server_takes_over_and_outlives_its_clients(shared):
+    address, command = standalone(shared)
+    with shared.open() as local, local.lock("l").hold() as held:
+        server = shared.start("-m", "folkmoot", *command)
+        wait_until(lambda: shared.server_pid == server.pid)
+        local.map("m").set("k", 1, fence=held)
+    assert not anyio.run(query, shared.layout).stopping
+    assert f"pid {server.pid}" in shared.cli(*standalone(shared)[1])[1]
+    with folkmoot.sync.open(f"folkmoot://{address}") as remote:
+        assert remote.map("m").get("k", timeout=30) == 1
+    with shared.open() as local, local.lock("l").hold() as held:
+        server.terminate()
+        assert server.wait(30) == 0
+        local.map("m").set("k", 2, fence=held)
+
+
+@pytest.mark.slow
+def test_the_documented_steps_to_three_machines(shared):
+    with shared.open() as cluster:
+        cluster.counter("n").add(7)
+    page = (ROOT / "docs/growing.md").read_text().replace("\\\n", "")
+    addresses = set(re.findall(r"10\.0\.0\.\d:\d+", page))
+    for address, port in zip(addresses, free_ports(len(addresses)), strict=True):
+        page = page.replace(address, f"127.0.0.1:{port}")
+    page = page.replace("./data", shlex.quote(str(shared.path)))
+    servers, variables = [], dict(re.findall(r"export (\w+)=(\S+)", page))
+    for line in re.findall(r"^ *folkmoot (.*)", page, re.MULTILINE):
+        words = shlex.split(line, comments=True)
+        if words[0] == "server":
+            servers.append(shared.start("-m", "folkmoot", *words))
+        elif words == ["status"]:
+            wait_until(lambda: shared.cli("status", **variables)[1].count("follower") == 2)
+        else:
+            assert shared.cli(*words)[0] == 0, line
+    servers[0].terminate()
+    servers[0].wait()
+    url = variables["FOLKMOOT_URL"]
+    tls = shared.path.parent / variables["FOLKMOOT_TLS_DIRECTORY"]
+    with folkmoot.sync.open(url, tls=tls) as cluster:
+        assert cluster.counter("n").add(1, timeout=30) == 8
+    with pytest.raises(folkmoot.ConfigError, match="other members"):
+        shared.open().start()
+    assert "pass its --address" in shared.cli(*standalone(shared)[1])[1]

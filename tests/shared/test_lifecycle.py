@@ -1,0 +1,220 @@
+"""Starting, replacing and stopping the background server."""
+
+import os
+import shutil
+import signal
+import stat
+from pathlib import Path
+
+import anyio
+import attrs
+import pytest
+
+import folkmoot.sync
+from folkmoot.shared import directory
+from folkmoot.shared.control import ServerInfo, query
+from tests.shared.conftest import wait_until
+from tests.shared.machines import Other, Tally
+
+HOLDER = """
+import folkmoot.sync, os, sys
+with folkmoot.sync.open() as cluster, cluster.lock("held").hold() as held:
+    if "fork" in sys.argv and not os.fork():
+        sys.stdin.read()
+        os._exit(0)
+    print("holding", flush=True)
+    sys.stdin.readline()
+    cluster.map("m").set("k", "fenced", fence=held)
+"""
+
+
+def start_holder(shared, *arguments, timeout="600"):
+    child = shared.start("-c", HOLDER, *arguments, FOLKMOOT_CLIENT_SESSION_TIMEOUT_S=timeout)
+    assert child.stdout.readline() == "holding\n"
+    return child
+
+
+def can_lock(cluster, timeout=10):
+    try:
+        with cluster.lock("held").hold(timeout=timeout):
+            return True
+    except folkmoot.LockTimeout:
+        return False
+
+
+@pytest.mark.anyio
+async def test_clients_share_data_and_the_last_close_frees_the_directory(shared):
+    async with folkmoot.open(shared.url) as first:
+        async with folkmoot.open(shared.url) as second, second.lock("l").hold():
+            await second.map("m").set("k", 1)
+            with pytest.raises(folkmoot.LockTimeout):
+                await first.lock("l").acquire(timeout=0.05)
+        assert await first.map("m").get("k") == 1
+        with pytest.raises(folkmoot.DirectoryLocked, match="shared://"):
+            await folkmoot.open(shared.path).start()
+    assert not shared.layout.has_server()
+    moved = shutil.copytree(shared.path, shared.path.with_name("copy"))
+    async with folkmoot.open(moved) as embedded:
+        assert await embedded.map("m").get("k") == 1
+
+
+def test_the_server_is_private_and_inherits_no_files(shared):
+    with (shared.path.parent / "inherited").open("w") as file:
+        os.set_inheritable(file.fileno(), True)
+        with shared.open() as cluster:
+            cluster.wait_ready()
+            files = {str(one.readlink()) for one in Path(f"/proc/{shared.server_pid}/fd").iterdir()}
+            assert file.name not in files
+            tcp = [line.split()[9] for line in Path("/proc/net/tcp").read_text().splitlines()]
+            assert not files & {f"socket:[{inode}]" for inode in tcp}
+            for path in shared.path, *shared.path.rglob("*"):
+                assert not stat.S_IMODE(path.stat().st_mode) & 0o077, path
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deletes_lock_files", [False, True])
+def test_a_paused_holder_keeps_its_lock_when_the_server_is_replaced(shared, deletes_lock_files):
+    holder = start_holder(shared)
+    holder.send_signal(signal.SIGSTOP)
+    os.kill(shared.server_pid, signal.SIGKILL)
+    if deletes_lock_files:
+        shutil.rmtree(shared.layout.path)
+    for _ in range(2):
+        with shared.open() as cluster:
+            assert not can_lock(cluster, 0.3)
+    holder.send_signal(signal.SIGCONT)
+    holder.communicate("\n")
+    assert holder.returncode == 0
+
+
+@pytest.mark.slow
+def test_an_exclusive_opener_does_not_take_a_survivors_lock(shared):
+    start_holder(shared).send_signal(signal.SIGSTOP)
+    os.kill(shared.server_pid, signal.SIGTERM)
+    wait_until(lambda: not shared.layout.has_server())
+    with folkmoot.sync.open(shared.path) as cluster:
+        assert not can_lock(cluster, 0.3)
+
+
+@pytest.mark.slow
+def test_writes_apply_once_across_server_failures(shared):
+    with shared.open() as cluster, cluster.lock("held").hold() as held:
+        counter = cluster.counter("n")
+        assert counter.add(1) == 1
+        os.kill(shared.server_pid, signal.SIGKILL)
+        assert counter.add(1) == 2
+        before = shared.server_pid
+        Path(shared.layout.socket).unlink()
+        wait_until(lambda: shared.server_pid != before)
+        assert counter.add(1) == 3
+        cluster.map("m").set("k", 1, fence=held)
+
+
+@pytest.mark.slow
+def test_a_killed_first_opener_costs_only_its_own_grants(shared):
+    holder = start_holder(shared, timeout="2")
+    with shared.open() as cluster:
+        before = shared.server_pid
+        os.killpg(holder.pid, signal.SIGKILL)
+        assert can_lock(cluster)
+        assert shared.server_pid == before
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("reopen", ["url", "path"])
+def test_after_all_clients_crash_the_server_exits_and_locks_are_free(shared, reopen):
+    start_holder(shared, "fork").kill()  # its idle child lives on
+    wait_until(lambda: not shared.layout.has_server())
+    with folkmoot.sync.open(getattr(shared, reopen)) as cluster:
+        assert can_lock(cluster)
+
+
+@pytest.mark.slow
+def test_a_client_paused_while_launching_blocks_no_other(shared):
+    directory.create(shared.layout)
+    assert shared.layout.spawn.try_acquire()
+    with shared.open() as cluster:
+        assert cluster.counter("n").add(1) == 1
+    shared.layout.spawn.release()
+
+
+@pytest.mark.slow
+def test_calls_time_out_while_the_server_is_paused(shared, monkeypatch):
+    with shared.open():
+        monkeypatch.setattr("folkmoot.shared.attachment.SILENCE_S", 0.2)
+        late, pid = shared.open(), shared.server_pid
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            with pytest.raises(folkmoot.OperationTimeout):
+                late.counter("n").add(1, timeout=0.2)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        with late:
+            assert late.counter("n").add(1) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_an_open_races_with_the_last_close(shared):
+    cluster = await folkmoot.open(shared.url).start()
+    for count, delay in enumerate([0, 0.002, 0.005, 0.02], 1):
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(cluster.close)
+            await anyio.sleep(delay)
+            cluster = await folkmoot.open(shared.url).start()
+        assert await cluster.counter("n").add(1) == count
+    await cluster.close()
+    assert not shared.layout.has_server()
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_cancelled_open_leaves_no_server(shared):
+    with anyio.move_on_after(0.05) as scope:
+        await folkmoot.open(shared.url).start()
+    assert scope.cancelled_caught
+    assert not shared.layout.has_server()
+
+
+@pytest.mark.slow
+def test_a_moved_directory_is_not_recreated(shared):
+    with shared.open() as cluster:
+        cluster.counter("n").add(1)
+        pid, moved = shared.server_pid, shared.path.rename(shared.path.with_name("moved"))
+        os.kill(pid, signal.SIGKILL)
+        with pytest.raises(folkmoot.OperationTimeout, match="no Folkmoot data directory"):
+            cluster.counter("n").get(timeout=1)
+        assert not shared.path.exists()
+        moved.rename(shared.path)
+        assert cluster.counter("n").get() == 1
+
+
+@pytest.mark.slow
+def test_a_client_with_more_machines_replaces_the_server(shared):
+    with shared.open() as plain, plain.lock("held").hold() as held:
+        with shared.open(machines=[Tally]) as custom:
+            tally = custom.resource(Tally, "t")
+            assert tally.command(Tally.add) == 1
+            with pytest.raises(folkmoot.ConfigError, match=r"lacks machine 'test\.other'"):
+                shared.open(machines=[Other]).start()
+            os.kill(shared.server_pid, signal.SIGKILL)
+            assert tally.command(Tally.add) == 2
+        plain.map("m").set("k", 1, fence=held)
+
+
+@pytest.mark.slow
+def test_only_a_newer_compatible_release_replaces_the_server(shared, monkeypatch):
+    own = ServerInfo.of([], "")
+
+    def server_after_opening_as(**changes):
+        monkeypatch.setattr(ServerInfo, "of", lambda *_: attrs.evolve(own, **changes))
+        with shared.open():
+            return anyio.run(query, shared.layout).pid
+
+    with shared.open() as cluster, cluster.lock("held").hold() as held:
+        before = shared.server_pid
+        with pytest.raises(folkmoot.ConfigError, match="needs protocol 99"):
+            server_after_opening_as(version="99.0.0", protocol=99)
+        assert server_after_opening_as(version="0.0.1") == before
+        assert server_after_opening_as(version="99.0.0") != before
+        cluster.map("m").set("k", 1, fence=held)
