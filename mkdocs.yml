@@ -64,6 +64,7 @@ nav:
   - Start:
       - getting-started.md
       - concepts.md
+      - shared.md
   - Examples: examples/index.md
   - Guides:
       - timeouts.md
@@ -109,6 +110,7 @@ nav:
       - primitives/id_generator.md
   - Operations:
       - deploy.md
+      - growing.md
       - networking.md
       - members.md
       - backup.md
@@ -136,6 +138,7 @@ nav:
           - internals/members.md
           - internals/sessions.md
           - internals/client.md
+          - internals/shared.md
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md

@@ -1,4 +1,4 @@
-"""A lock in this process: the first example of the README.
+"""A lock in this process, to check an installation.
 
 python examples/first.py
 """

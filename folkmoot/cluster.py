@@ -77,7 +77,6 @@ from folkmoot.primitives.topic import Topic, TopicRetention
 from folkmoot.primitives.tree import Tree
 from folkmoot.primitives.value import Value
 from folkmoot.transaction import Transaction
-from folkmoot.transport.address import origin_of
 from folkmoot.transport.link import Transport
 from folkmoot.url import SCHEME, shared_path
 
@@ -241,13 +240,11 @@ class Cluster:
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)
                 await stack.enter_async_context(node)
-                # Earlier clients within the node's process have died with it. Timeouts begin anew
-                # with each start, so a program that runs briefly would never see theirs expire.
-                dead = node.server.replica.router.dead_origins = {origin_of(node.client_address)}
                 if self._data_dir is not None:
+                    from folkmoot.shared.dead_sessions import close_dead_sessions
                     from folkmoot.shared.layout import Layout
 
-                    dead |= Layout(self._data_dir).dead_origins()
+                    close_dead_sessions(node.server.replica, Layout(self._data_dir))
                 self._client.use([node.client_address], node.transport)
             stack.push(self._log_failure)
             await stack.enter_async_context(self._client)

@@ -38,12 +38,13 @@ def open(
 
     Args:
         url: `folkmoot://host:port,host:port` connects to servers (default port 7400), and
-            `folkmoots://` requires TLS. `memory://` embeds an in-memory server. A directory, such
+            `folkmoots://` requires TLS. `shared://./data` shares a directory with other processes
+            on this machine. `memory://` embeds an in-memory server. A directory, such
             as `"./data"`, embeds a durable server; a bare name such as `"data"` logs a warning if
             the directory is new. The default is `FOLKMOOT_URL`; if that is unset, an in-memory
             server is used, with a `RuntimeWarning`.
-        machines: Custom state machines for an embedded server. Remote servers get theirs from
-            `Node(machines=...)` or `folkmoot server --machine`.
+        machines: Custom state machines for an embedded or `shared://` server. Remote servers get
+            theirs from `Node(machines=...)` or `folkmoot server --machine`.
         config: Client settings. By default they come from the `FOLKMOOT_CLIENT_*` variables.
         name: The client name that others see in holder and waiter lists. The default contains the
             host, program and process ID.
@@ -71,7 +72,8 @@ def open(
     if url is None:
         if require_url:
             raise UsageError(
-                f"a cluster URL is required: pass one, or set {URL_VARIABLE}=folkmoot://HOST:PORT"
+                f"a cluster URL is required: pass one, or set {URL_VARIABLE}=folkmoot://HOST:PORT "
+                "(or shared://./data on one machine)"
             )
         _warn_of_memory()
         url = MEMORY
@@ -113,8 +115,8 @@ def _warn_of_memory() -> None:
     """Say, once per process, that the program was not told where the cluster is."""
     text = (
         f"{URL_VARIABLE} is not set and open() has no URL, so this cluster is in memory and its "
-        f"locks exclude no other process. Set {URL_VARIABLE}, or pass {MEMORY!r} if that is "
-        "intended"
+        f"locks exclude no other process. Use 'shared://./data' to share them between the "
+        f"processes of this machine, or pass {MEMORY!r} if a private cluster is intended"
     )
     logger.warning(text, extra={"folkmoot_event": "memory"})
     warn(text, RuntimeWarning)  # the log level may hide the record

@@ -89,7 +89,7 @@ class Installation:
     def readme(self) -> None:
         text = (ROOT / "README.md").read_text(encoding="utf-8")
         program = re.findall(r"```python\n(.*?)```", text, re.S)[0]
-        printed = re.findall(r"# prints: (.*)", text)[0]
+        printed = "waiting for the lock\nrun 1 has the lock"
         expect(self._run(self._python, "-W", "error", "-c", program), printed)
 
     def durable(self) -> None:

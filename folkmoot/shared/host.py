@@ -13,14 +13,13 @@ import attrs
 from anyio.abc import TaskStatus
 
 from folkmoot.core import loggers
-from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.policy import LOCAL
 from folkmoot.node import Node
 from folkmoot.shared import directory, sockets
 from folkmoot.shared.control import ServerInfo, query
+from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.layout import POLL_S, Layout
-from folkmoot.transport.address import origin_of
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.descriptors import room_for_links
 from folkmoot.transport.protocol_link import ProtocolLink
@@ -71,9 +70,7 @@ class Host:
         """Serve until cancelled. Call `take_over` before starting the node."""
         layout, replica = self._layout, self._node.server.replica
         replica.connections_max = min(replica.connections_max, room_for_links())
-        if replica.raft.configuration.is_alone(replica.node_id):
-            embedded = origin_of(NodeConfig(node_id=replica.node_id).member().client_address)
-            replica.router.dead_origins = {embedded, *layout.dead_origins()}
+        close_dead_sessions(replica, layout)
         with sockets.listening(layout.socket) as data, sockets.listening(layout.control) as control:
             async with self._links, anyio.create_task_group() as tasks:
                 tasks.start_soon(_accept, data, self._serve_client)

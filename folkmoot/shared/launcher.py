@@ -50,6 +50,7 @@ class Launcher:
 
         Raises the error that kept the server from starting.
         """
+        text = b""
         for _ in range(_ATTEMPTS):  # it may be killed while it starts
             output = await self._run(mode)
             match output.report:
@@ -59,7 +60,7 @@ class Launcher:
                     return False
                 case ["failed", code, message]:
                     raise from_wire(code, message)
-        text = output.data.rpartition(boot.MARKER)[0] if output.report else output.data
+            text = output.data.rpartition(boot.MARKER)[0] if output.report else output.data
         raise ConfigError(
             f"the server for {self._layout.root} exited while starting with {interpreter()}: "
             f"{text.decode(errors='replace').strip()[-1000:] or 'it printed nothing'}. To "

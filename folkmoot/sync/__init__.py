@@ -66,8 +66,8 @@ def open(
     defaults.
 
     Args:
-        url: A cluster URL, `memory://` or a data directory.
-        machines: Custom state machines for an embedded server.
+        url: A cluster URL, `shared://PATH`, `memory://` or a data directory.
+        machines: Custom state machines for an embedded or `shared://` server.
         config: Client settings.
         name: The client name that others see in holder and waiter lists.
         tls: The directory with the client's certificates.

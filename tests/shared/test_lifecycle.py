@@ -218,3 +218,14 @@ def test_only_a_newer_compatible_release_replaces_the_server(shared, monkeypatch
         assert server_after_opening_as(version="0.0.1") == before
         assert server_after_opening_as(version="99.0.0") != before
         cluster.map("m").set("k", 1, fence=held)
+
+
+@pytest.mark.slow
+def test_a_lock_delay_applies_after_the_only_client_crashes(shared):
+    program = HOLDER.replace('lock("held")', 'lock("held", lock_delay=600)')
+    holder = shared.start("-c", program)
+    assert holder.stdout.readline() == "holding\n"
+    holder.kill()
+    wait_until(lambda: not shared.layout.has_server())
+    with shared.open() as cluster:
+        assert not can_lock(cluster, 0.3)

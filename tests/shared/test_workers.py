@@ -1,5 +1,6 @@
 """Real process managers on one shared directory."""
 
+import re
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.processes import free_ports
-from tests.shared.conftest import wait_until
+from tests.shared.conftest import ROOT, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -77,3 +78,10 @@ def test_processes_start_together_on_a_missing_directory(shared, method, count):
     assert not shared.layout.has_server()
     assert Path(shared.layout.log).read_text().count("serving shared://") == 1
     assert final_count(shared, parent) == count
+
+
+def test_the_readme_example_in_two_terminals(shared):
+    program = re.search(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)[1]
+    children = [shared.start("-c", program.replace("sleep(5)", "sleep(0.2)")) for _ in range(2)]
+    last_lines = {child.communicate()[0].splitlines()[-1] for child in children}
+    assert last_lines == {"run 1 has the lock", "run 2 has the lock"}
