@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import socket
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -304,6 +305,9 @@ def holder_of(directory: Path) -> str:
 
 def is_running(pid: int) -> bool:
     """Say whether there is such a process, of whatever user."""
+    with suppress(OSError):  # a detached server stays a zombie until init reaps it
+        if b"\nState:\tZ" in Path(f"/proc/{pid}/status").read_bytes():
+            return False
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

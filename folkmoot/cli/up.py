@@ -120,8 +120,12 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
 
     from folkmoot.cli.member import joined, leave
     from folkmoot.cli.processes import newcomer
-    from folkmoot.url import addresses_of
+    from folkmoot.url import addresses_of, shared_path
 
+    if root := shared_path(options.url):
+        raise click.UsageError(
+            f"--add needs a folkmoot:// URL: first run `folkmoot server --data-dir {root}`"
+        )
     tls, has_left = options.load().client.tls.directory, False
     named = "".join(f" --machine {one}" for one in machines)
     with newcomer(addresses_of(options.url), machines, tls, lambda: has_left) as server:

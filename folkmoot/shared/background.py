@@ -30,10 +30,10 @@ LOG_BYTES_MAX = 1 << 20
 """The size at which the log is rotated. One earlier file is kept."""
 
 
-def load_machines(versions: Mapping[str, int]) -> list[type[Machine]]:
-    """Import each `module:Class`, in at least the given version. Raises UsageError."""
+def load_machines(wanted: Mapping[str, tuple[str, int]]) -> list[type[Machine]]:
+    """Import each `module:Class`, given its type name and minimum version. Raises UsageError."""
     machines = []
-    for name, version in versions.items():
+    for name, (type_name, version) in wanted.items():
         try:
             kind = resolve_name(name)
         except (Exception, SystemExit) as error:
@@ -41,10 +41,10 @@ def load_machines(versions: Mapping[str, int]) -> list[type[Machine]]:
                 f"the shared:// server cannot import the machine {name} ({type(error).__name__}: "
                 f"{error}): define it in a module that can be imported on its own"
             ) from error
-        if kind.type_version < version:
+        if kind.type_name != type_name or kind.type_version < version:
             raise UsageError(
-                f"the machine {name} has version {kind.type_version} on disk, but {version} in "
-                "this process: restart the process"
+                f"the machine {name} is {kind.type_name!r} version {kind.type_version} on disk, "
+                f"but {type_name!r} version {version} in this process: restart the process"
             )
         machines.append(kind)
     return machines

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.state.sessions import Session
 from folkmoot.shared.layout import Layout
 from folkmoot.transport.address import origin_of
 
@@ -15,12 +14,5 @@ from folkmoot.transport.address import origin_of
 def close_dead_sessions(replica: Replica, layout: Layout) -> None:
     """Have a cluster's only member close them. Call this before any local client connects."""
     embedded = origin_of(NodeConfig(node_id=replica.node_id).member().client_address)
-    abandoned = layout.abandoned_origin()
-
-    def is_dead(session: Session) -> bool:
-        if session.origin == abandoned:  # only expiry starts a lock's delay
-            return not any(one.config.get("lock_delay_ms") for one in session.opened.values())
-        return session.origin == embedded
-
     if replica.raft.configuration.is_alone(replica.node_id):
-        replica.router.is_dead = is_dead
+        replica.router.dead_origins = {embedded, *layout.dead_origins()}

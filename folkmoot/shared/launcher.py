@@ -41,7 +41,9 @@ class Launcher:
         self._request = {
             "root": layout.root,
             "path": [os.path.abspath(entry) for entry in sys.path],
-            "machines": {_import_name(kind): kind.type_version for kind in machines},
+            "machines": {
+                _import_name(kind): (kind.type_name, kind.type_version) for kind in machines
+            },
             "keyring": keyring and os.path.abspath(keyring),
         }
 
@@ -137,7 +139,7 @@ def interpreter() -> str:
                 return str(path)
     raise ConfigError(
         f"shared:// cannot start its server, because {sys.executable!r} is not a Python "
-        "interpreter: start `folkmoot server --data-dir DIR` first"
+        f"interpreter that uid {os.geteuid()} can run: start `folkmoot server --data-dir DIR` first"
     )
 
 

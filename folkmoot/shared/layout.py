@@ -124,13 +124,13 @@ class Layout:
                 file.write(token := os.urandom(4))
         return f"unix-{token.hex()}"
 
-    def abandoned_origin(self) -> str | None:
+    def dead_origins(self) -> set[str]:
         """Return the socket's origin if all of its clients have exited. Call before listening."""
         with suppress(OSError):
             if os.path.exists(self.sessions.path) and self.sessions.try_acquire():
                 self.sessions.release()
-                return self.origin()
-        return None
+                return {self.origin()}
+        return set()
 
 
 _OPEN: set[FileLock] = set()

@@ -1,6 +1,7 @@
 """The command line on a shared directory, and the steps from there to a cluster."""
 
 import json
+import os
 import re
 import shlex
 
@@ -9,6 +10,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.app import run
+from folkmoot.cli.log import is_running
 from folkmoot.cli.processes import free_ports
 from folkmoot.shared.control import query
 from tests.shared.conftest import ROOT, wait_until
@@ -86,3 +88,15 @@ def test_the_documented_steps_to_three_machines(shared):
     with pytest.raises(folkmoot.ConfigError, match="other members"):
         shared.open().start()
     assert "pass its --address" in shared.cli(*standalone(shared)[1])[1]
+
+
+def test_an_exited_server_is_not_running_before_init_reaps_it(shared):
+    child = shared.start("-c", "input()")
+    assert is_running(child.pid)
+    child.kill()
+    os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
+    assert not is_running(child.pid)
+
+
+def test_up_cannot_add_a_member_to_a_background_server(shared):
+    assert "folkmoot server --data-dir" in shared.cli("up", "--add")[1]

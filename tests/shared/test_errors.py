@@ -62,6 +62,14 @@ def test_a_machine_that_cannot_be_imported(shared, module):
     assert not shared.path.exists()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("change", [("type_name", "renamed"), ("type_version", 2)])
+def test_a_machine_that_differs_on_disk(shared, monkeypatch, change):
+    monkeypatch.setattr(Tally, *change)
+    with pytest.raises(folkmoot.UsageError, match="on disk"):
+        shared.open(machines=[Tally]).start()
+
+
 def test_a_directory_that_is_open_exclusively(shared):
     with folkmoot.sync.open(shared.path) as owner:
         with pytest.raises(folkmoot.DirectoryLocked, match=f"pid {os.getpid()}"):

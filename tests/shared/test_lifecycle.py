@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import stat
+from contextlib import suppress
 from pathlib import Path
 
 import anyio
@@ -13,6 +14,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
+from tests.e2e.test_every_primitive import use_all
 from tests.shared.conftest import wait_until
 from tests.shared.machines import Other, Tally
 
@@ -58,13 +60,35 @@ async def test_clients_share_data_and_the_last_close_frees_the_directory(shared)
         assert await embedded.map("m").get("k") == 1
 
 
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_every_primitive(shared):
+    async with folkmoot.open(shared.url) as first, folkmoot.open(shared.url) as second:
+        await use_all(first, second)
+
+
+@pytest.mark.slow
+def test_the_log_is_rotated(shared):
+    directory.create(shared.layout)
+    log = Path(shared.layout.log)
+    for path in log, log.with_suffix(".log.1"):
+        path.write_bytes(bytes(1 << 20))
+    shared.open().start().close()
+    assert log.stat().st_size < 1 << 16
+    assert len(list(log.parent.glob("server.log*"))) == 2
+
+
 def test_the_server_is_private_and_inherits_no_files(shared):
     with (shared.path.parent / "inherited").open("w") as file:
         os.set_inheritable(file.fileno(), True)
         with shared.open() as cluster:
             cluster.wait_ready()
-            files = {str(one.readlink()) for one in Path(f"/proc/{shared.server_pid}/fd").iterdir()}
-            assert file.name not in files
+            files = set()
+            for descriptor in Path(f"/proc/{shared.server_pid}/fd").iterdir():
+                with suppress(FileNotFoundError):
+                    files.add(descriptor.readlink().name)
+            assert "LOCK" in files
+            assert "inherited" not in files
             tcp = [line.split()[9] for line in Path("/proc/net/tcp").read_text().splitlines()]
             assert not files & {f"socket:[{inode}]" for inode in tcp}
             for path in shared.path, *shared.path.rglob("*"):

@@ -22,7 +22,7 @@ from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.storage_full import sift_late
 from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.sessions import Session, encode_close, encode_keep_alive
+from folkmoot.core.state.sessions import encode_close, encode_keep_alive
 from folkmoot.core.types import NodeId
 
 BATCH_ENTRIES_MAX = 2048
@@ -109,8 +109,8 @@ class Router:
         self._expiry = SessionExpiry(raft)
         self.is_unsettled: Callable[[float], bool] = lambda now: False
         """Whether what is proposed now is to have FLAG_UNSETTLED."""
-        self.is_dead: Callable[[Session], bool] | None = None
-        """Selects sessions whose clients are known to have died. They are closed once, before
+        self.dead_origins: set[str] = set()
+        """Origins whose clients are all known to have died. Their sessions are closed once, before
         anything else is proposed, unless they wait for an heir.
         """
 
@@ -215,10 +215,10 @@ class Router:
         allow.
         """
         groups: list[Group] = []
-        if self.is_dead is not None:
-            dead = [one for one in self.multiplexer.sessions if self.is_dead(one)]
+        if self.dead_origins:
+            dead = [one for one in self.multiplexer.sessions if one.origin in self.dead_origins]
             groups += [encode_close(one.id) for one in dead if one.heir is None]
-            self.is_dead = None
+            self.dead_origins = set()
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
         if self._forwarded:
             fresh = self._take_all_forwarded() + fresh
