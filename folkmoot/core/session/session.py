@@ -521,7 +521,9 @@ class SessionClient:
             return  # of a session that is over
         gone = self.traffic.results(fields, self._effects)
         self._refusals = 0
-        self.session.announced = True  # an answer may be a grant, even while SUSPENDED
+        if not self.session.announced:  # an answer may be a grant, so the deadline applies now
+            self.session.announced = True
+            self.look()
         sent_at = self.pipeline.answered(now)
         if sent_at is not None:
             self.signs.acknowledged(sent_at)

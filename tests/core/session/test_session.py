@@ -1055,6 +1055,9 @@ def test_a_session_that_was_never_reported_as_connected_expires_once_it_has_answ
     client.core.session.announced, client.core.state = False, ConnectionState.SUSPENDED
     client.do(client.target())
     client.now += 2.2  # beyond two thirds of the timeout
+    client.turn()
+    client.core.due_at = client.now + 1  # computed while there was no deadline
     client.results(1, 20, [5, 1, None])
+    assert client.core.due_at <= client.core.local_deadline
     client.wait(0.6)
     assert client.core.state is ConnectionState.EXPIRED
