@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import anyio
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import (
     ClosedError,
     OperationTimeout,
@@ -110,7 +111,7 @@ class HandOver:
             else:  # lost rather than released, so that acknowledging a job raises
                 self._client.requests.cancel(claim)
                 claim.apply(Input.END, Ending(HANDED_OVER))
-        with anyio.move_on_after(self._timeout_s):
+        with real_time.move_on_after(self._timeout_s):
             for claim in held:
                 await claim.wait_left()
         late = next((one for one in held if one.owner is not None), None)

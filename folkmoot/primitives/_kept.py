@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
 
+from folkmoot.core import real_time
 from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
@@ -118,7 +119,7 @@ class Kept(Generic[V]):
                 left_s = left.seconds()
                 if left_s == 0:
                     raise
-            await anyio.sleep(LOOK_S if left_s is None else min(LOOK_S, left_s))
+            await real_time.sleep(LOOK_S if left_s is None else min(LOOK_S, left_s))
 
     async def __aexit__(
         self,

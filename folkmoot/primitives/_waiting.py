@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
-import anyio
 import attrs
 
+from folkmoot.core import real_time
 from folkmoot.core.choice import next_request
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.client.resource import Call
@@ -84,7 +84,7 @@ class _Wait(Request):
         call = self.call = self.resource.send(operation, self.key, *args)
         requests.add(self)
         try:
-            with anyio.move_on_after(left_s) as scope:
+            with real_time.move_on_after(left_s) as scope:
                 await call.waiter.wait()  # unlike `call.wait`, a timeout does not give it up
                 self.is_accepted = True
                 answer = await call.wait() or await self._result.wait()
@@ -105,10 +105,12 @@ class _Wait(Request):
             return None  # it was never sent
         withdrawal = self.resource.undo(WaitingMachine.withdraw, self.key)
         limit_s = client.config.connect_timeout_s if is_query else LAST_ANSWER_S
-        with anyio.move_on_after(limit_s) as scope:
-            with suppress(ResourceDeleted, ResourceBroken):  # it may have counted before that
-                if await withdrawal.wait():
-                    return None
+        with (
+            real_time.move_on_after(limit_s) as scope,
+            suppress(ResourceDeleted, ResourceBroken),  # it may have counted before that
+        ):
+            if await withdrawal.wait():
+                return None
         if scope.cancelled_caught:
             raise OutcomeUnknown(f"{self._title}: the cluster has not said whether this counted")
         answer: Answer | None = await call.wait()

@@ -25,6 +25,7 @@ from typing import (
 
 import anyio
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -357,7 +358,7 @@ class Undo(Call[Any]):
 
     async def wait(self, timeout: Duration | None = None) -> Any:
         """Return the answer. After a timeout (OutcomeUnknown), it is still delivered."""
-        with anyio.move_on_after(None if timeout is None else seconds(timeout)):
+        with real_time.move_on_after(None if timeout is None else seconds(timeout)):
             return await self.waiter.wait()
         raise OutcomeUnknown(f"{self.describe()}: no answer within timeout={timeout!r}")
 
