@@ -35,16 +35,29 @@ def _identity(who: str) -> str:
     return who if "/" in who else CLIENT + who
 
 
+def _check_visible(context: click.Context, name: str) -> None:
+    """Reject a deny rule that would match nothing because of a stray character."""
+    if context.command.name == "deny" and (name != name.strip() or not name.isprintable()):
+        raise click.BadParameter(
+            f"{name!r} has an invisible character or surrounding space: remove it. If the name "
+            "comes from a file, check for Windows line endings or a byte order mark."
+        )
+
+
 def _who(context: click.Context, parameter: click.Parameter, who: str) -> str:
+    _check_visible(context, who)
     return _identity(who)
 
 
 def _what(context: click.Context, parameter: click.Parameter, what: str) -> str:
+    _check_visible(context, what)
     if what == "*":
         return EVERYTHING
     name = what.rstrip("/*")
     if not name or "*" in what or name != what:
-        hint = f"{name!r} covers all that is below it" if name and "*" not in name else "give one"
+        hint = "rules match prefixes only at '/', so add a rule for each resource"
+        if name and "*" not in name and what.startswith(name + "/"):
+            hint = f"use {name!r}, which covers all that is below it"
         raise click.BadParameter(f"{what!r} is neither '*' nor a whole name: {hint}.")
     return name
 
