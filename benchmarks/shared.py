@@ -119,7 +119,10 @@ def measure(system: str, load: str, place: Path, seconds: float) -> dict[str, fl
 @contextmanager
 def running(command: list[str], family: int, address: Any) -> Iterator[None]:
     """Run a server. Enter the block once it listens."""
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as server:
+    # Linux may divide CPU time by session, and the background server has its own.
+    with subprocess.Popen(
+        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, start_new_session=True
+    ) as server:
         try:
             while True:
                 assert server.poll() is None, f"{command} exited"

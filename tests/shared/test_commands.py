@@ -98,5 +98,6 @@ def test_an_exited_server_is_not_running_before_init_reaps_it(shared):
     assert not is_running(child.pid)
 
 
+@pytest.mark.slow
 def test_up_cannot_add_a_member_to_a_background_server(shared):
     assert "folkmoot server --data-dir" in shared.cli("up", "--add")[1]

@@ -70,6 +70,7 @@ def test_a_machine_that_differs_on_disk(shared, monkeypatch, change):
         shared.open(machines=[Tally]).start()
 
 
+@pytest.mark.slow
 def test_a_directory_that_is_open_exclusively(shared):
     with folkmoot.sync.open(shared.path) as owner:
         with pytest.raises(folkmoot.DirectoryLocked, match=f"pid {os.getpid()}"):
