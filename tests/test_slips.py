@@ -44,6 +44,10 @@ SLIPS = [
     ("await c.lock('l').release(5)", "5 is not a grant of <Lock 'l'>"),
     ("c.lock('l').acquire(blocking=False)", "`await lock.acquire_nowait()`"),
     ("await c.lock('l').acquire(timeout='5')", "timeout='5': expected a number of seconds"),
+    (
+        "await c.lock('extended').extend(await c.lock('extended').acquire(), None)",
+        "seconds above zero",
+    ),
     ("await c.lock('l').acquire(timeout=float('inf'))", "None means no limit"),
     ("async with c.election('e'): pass", "`async with election.lead() as term:`"),
     ("await c.election('e').run(5)", "run(job), not run(job())"),

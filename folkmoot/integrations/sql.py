@@ -135,6 +135,8 @@ def _lock_on_mysql(connection: Any, name: str, token: int) -> None:
 def _connection_of(connection: Any) -> Any:
     """Return the one connection that statements go to. Raises UsageError if it is an async one."""
     connection = getattr(connection, "driver_connection", connection)  # `engine.raw_connection()`
+    if not hasattr(connection, "commit") and not hasattr(connection, "close"):
+        raise UsageError(f"{connection!r} is not a connection: pass one, such as engine.begin()'s")
     if inspect.iscoroutinefunction(getattr(connection, "commit", None) or connection.close):
         raise UsageError(
             f"{connection!r} has to be awaited: use SQLAlchemy's AsyncSession, as in "

@@ -16,6 +16,7 @@ import attrs
 
 from folkmoot.core.choice import next_request
 from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.client.unreported import acquirer
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -98,7 +99,10 @@ class Claim(Request):
         self.part = part
         """The number of permits, or 1."""
         self.cursor = cursor
-        self.requester = (resource, ref(caller()))
+        who = caller()
+        self._acquirer = acquirer(who)
+        self.is_loss_reported = False
+        self.requester = (resource, ref(who))
         """Its key in `Client.requested`."""
         self.status: tuple[State, Ending | None] = (State.WAITING, None)
         self.decided: Waiter[None] = Waiter()
@@ -148,9 +152,11 @@ class Claim(Request):
     def loss(self) -> Ending | None:
         """Return why it was lost, even if the event loop has not noticed yet."""
         state, ending = self.status
-        if ending is None and state in GRANTED and self.client.has_expired(self._session_id):
-            return self.status[1] or Ending(EXPIRED)
-        return self.status[1]
+        is_late = ending is None and state in GRANTED and self.client.has_expired(self._session_id)
+        ending = self.status[1] or (Ending(EXPIRED) if is_late else None)
+        if ending is not None:
+            self.is_loss_reported = True
+        return ending
 
     def check(self) -> None:
         """Raise unless it is held."""
@@ -183,6 +189,8 @@ class Claim(Request):
         """Register it with the client. The caller then sets `call`."""
         client = self.client
         client.requests.add(self)
+        if client.unreported:
+            client.unreported.acquired_again(self._acquirer, self.title)
         client.requested.add(self.requester, self)
         if client.telemetry is not None:
             client.telemetry.claimed(self)
@@ -294,6 +302,9 @@ class Claim(Request):
 
     def on_end(self, ending: Ending) -> None:
         """Fail the waiter, or tell the holder."""
+        is_bare = self.state is State.HELD and self.owner is None and not self.cursor
+        if ending.cause == EXPIRED and is_bare and not self.is_loss_reported:
+            self.client.unreported.add(self._acquirer, self)
         if ending.cause in (EXPIRED, CLOSED):
             self.apply(Input.END_SESSION, ending)
             kind = SessionExpired if ending.cause == EXPIRED else SessionClosed

@@ -186,6 +186,8 @@ class Held(Proxy):
         """
         grant = self._grant(grant)
         grant.check()
+        if not ttl:
+            raise UsageError(f"extend(ttl={ttl!r}): pass a number of seconds above zero")
         operation = HeldMachine.folkmoot_add_ttl if add else HeldMachine.extend
         await self._resource.command(operation, grant.token, time_to_live(ttl), timeout=timeout)
 

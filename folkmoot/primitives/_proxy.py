@@ -65,6 +65,8 @@ class Proxy:
         if unknown:
             raise _unknown(self, unknown, WriteOptions.__annotations__)
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        if self._client.unreported and fence is None:
+            self._client.unreported.check_write()
         return self._resource.send(operation, *args, fence=fence).wait(timeout_s)
 
     def _read(

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextlib import suppress
+from contextvars import ContextVar, Token
 from inspect import CO_GENERATOR
 from types import FrameType
 from weakref import ref
 
+from folkmoot.core.client.unreported import THREAD_REQUEST
 from folkmoot.core.errors import FolkmootError
 
 _ENTERED: ContextVar[tuple[ref[Block], ...]] = ContextVar("folkmoot_blocks", default=())
@@ -84,6 +86,30 @@ class Blocks:
             others = _open(tuple(self._in_generators)) if stack else []
             found += [one for one in others if one not in found and stack & {*one.generators}]
         return found
+
+
+class _Request:
+    """The request that a thread serves. Only its context keeps it alive."""
+
+    def __init__(self, thread: object) -> None:
+        self.origin = thread, _current_job()
+        self.token: Token[object] | None = None
+
+
+def update_request(thread: object, *, is_acquiring: bool = False) -> None:
+    """Drop the identity of an earlier request, and create one for a request that acquires."""
+    found = THREAD_REQUEST.get()
+    if isinstance(found, _Request) and found.origin != (thread, _current_job()):
+        THREAD_REQUEST.set(found := None)
+    if is_acquiring:
+        request = None
+        if isinstance(found, _Request) and found.token is not None:
+            with suppress(ValueError, RuntimeError):  # inherited by a copy of its context
+                THREAD_REQUEST.reset(found.token)
+                request = found
+        request = request or _Request(thread)
+        THREAD_REQUEST.set(None)  # or the token would keep the previous request alive
+        request.token = THREAD_REQUEST.set(request)
 
 
 def statement_frame() -> FrameType | None:

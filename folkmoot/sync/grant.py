@@ -32,7 +32,7 @@ from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
 from folkmoot.primitives._guarded_grant import WrongFunction
-from folkmoot.sync.blocks import Block, statement_frame
+from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase, Proxy
@@ -439,6 +439,7 @@ def obtain_all(
         for grant in obtained.values():
             _give_back(grant)
 
+    update_request(this_caller(), is_acquiring=True)
     cluster.run(wait, give_back)
     return obtained
 

@@ -58,8 +58,8 @@ class Holder:
     def cancel(self) -> None:
         """Report the loss, and interrupt the calls inside the block. In the event loop."""
         self.lost.set()
-        block, error = self.block, self._grant.error_of_loss()
-        if block is not None and error is not None:
+        block = self.block
+        if block is not None and (error := self._grant.error_of_loss()) is not None:
             if error.cause not in (CLOSED, "handed over"):  # by this program
                 logger.warning("%s; its thread was notified, but cannot be stopped", error)
             for interrupt in tuple(block.calls):

@@ -35,7 +35,7 @@ class Lost(Event):
 
     def is_set(self) -> bool:
         """Whether it is set."""
-        return self._flag or self._is_lost()
+        return self._is_lost() or self._flag
 
     def clear(self) -> None:
         """Unset it."""
@@ -60,7 +60,7 @@ class Lost(Event):
                 gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
         finally:
             self._gates.discard(gate)
-        return self._flag or self._is_lost()
+        return self._is_lost() or self._flag
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this in a new thread or greenlet once it is set; now, if it is."""

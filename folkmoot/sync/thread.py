@@ -23,6 +23,7 @@ from typing import NoReturn, TypeVar
 
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.usage_hints import warn
+from folkmoot.sync.blocks import update_request
 from folkmoot.sync.call import Call, present_call
 from folkmoot.sync.host import Caller, Host, detect_host
 from folkmoot.sync.process import this_caller, this_process
@@ -65,6 +66,7 @@ def run(
         _refuse_late_patch(thread.host)
     if thread.is_here:
         raise UsageError("this runs in the event loop of folkmoot.sync, and may not wait for it")
+    update_request(caller)
     blocks = process.blocks.enclosing(caller)
     call = Call(caller, thread, function, undo, blocks, is_interruptible=is_interruptible)
     del blocks  # a traceback must not keep them open

@@ -57,6 +57,7 @@ class FakeResource:
         self.client = SimpleNamespace(
             directory=SimpleNamespace(query=self._owes_resync),
             requests=RequestTable(SimpleNamespace(outbox={})),
+            unreported={},
             random=Random(1),
             numbers=itertools.count(1),
             config=ClientConfig(),

@@ -197,3 +197,24 @@ def test_a_member_of_a_deleted_group_cannot_return_by_an_update():
         assert not await b.group("g").members()
 
     run(program)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("add", [lambda c: c.counter("n").add(), add_in_transaction])
+@pytest.mark.parametrize("noticed_by", ["write", "check", "acquire"])
+async def test_a_lost_bare_grant_is_reported_before_its_acquirer_writes(add, noticed_by):
+    async with folkmoot.open("memory://") as cluster:
+        grant = await cluster.lock("l").acquire()
+        pause(cluster)
+        await cluster.counter("n").get()
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(add, cluster)  # other tasks are unaffected
+        if noticed_by == "write":
+            with pytest.raises(folkmoot.SessionExpired, match="the lock 'l'"):
+                await add(cluster)
+        elif noticed_by == "check":
+            assert not grant.held
+        else:
+            await cluster.lock("l").acquire()
+        assert await cluster.counter("n").add() == 2
+        assert not cluster.client.unreported

@@ -8,6 +8,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from tests.primitives.test_hosts import pause
 
 
 @pytest.fixture
@@ -131,3 +132,17 @@ def test_a_cursor_is_not_reentrant(cluster):
             pytest.raises(folkmoot.UsageError, match="reent"),
         ):
             topic.cursor("c").__enter__()
+
+
+def test_a_lost_bare_grant_stops_a_write_of_its_own_request_only(cluster, request_on_pool):
+    counter = cluster.counter("n")
+
+    def acquire_and_pause():
+        cluster.lock("l").acquire()
+        pause(cluster.session().cluster)
+        return counter.get()
+
+    with pytest.raises(folkmoot.SessionExpired, match="the lock 'l'"):
+        request_on_pool(lambda: counter.set(acquire_and_pause() + 10))
+    request_on_pool(acquire_and_pause)
+    assert request_on_pool(counter.add) == 1

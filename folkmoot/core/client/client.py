@@ -43,6 +43,7 @@ from folkmoot.core.client.resource import (
     ResourceListener,
 )
 from folkmoot.core.client.telemetry import ObservedHandle, Recorder, Telemetry
+from folkmoot.core.client.unreported import UnreportedLosses
 from folkmoot.core.client_frames import SECRET_BYTES
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import (
@@ -131,6 +132,7 @@ class Client:
         self.stopped_blocks: set[Request] = set()
         """Lost grants whose blocks are still running."""
         self.default_timeout_s = self.config.operation_timeout_s or None
+        self.unreported = UnreportedLosses()
         self._issued_at_turn = 0
         self._observers: dict[StateChanges, None] = {}
         self._ready: dict[ConnectionReady, None] = {}

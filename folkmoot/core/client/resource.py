@@ -446,6 +446,8 @@ class ResourceHandle:
             SessionExpired: The session expired and the command was not applied.
         """
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        if self.client.unreported and fence is None:
+            self.client.unreported.check_write()
         return await self.send(operation, *args, fence=fence).wait(timeout_s)
 
     @overload

@@ -1,0 +1,54 @@
+"""Grants without a block that were lost with their session, until the application knows.
+
+No block can be cancelled for a grant from a bare `acquire()`. After a pause, its acquirer would
+continue writing in the next session. So its first unfenced write fails instead.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, Protocol
+from weakref import ref
+
+from folkmoot.core.errors import SessionExpired
+from folkmoot.transport.backend import ON_BEHALF_OF, caller
+
+THREAD_REQUEST: ContextVar[object] = ContextVar("folkmoot_request", default=None)
+"""Identifies the request that a thread serves, once it has acquired something (sync/blocks.py)."""
+
+
+class LostGrant(Protocol):
+    """What is needed of a claim."""
+
+    is_loss_reported: bool
+
+    @property
+    def title(self) -> str:
+        """Its name in messages."""
+
+
+def acquirer(who: object) -> ref[Any]:
+    """Return a weak reference to the caller `who`, or to its request if it is a thread."""
+    return ref((ON_BEHALF_OF.get() and THREAD_REQUEST.get()) or who)
+
+
+class UnreportedLosses(dict[ref[Any], dict[str, LostGrant]]):
+    """Lost grants by acquirer and title. An entry is removed when its acquirer is collected."""
+
+    def add(self, acquired_by: ref[Any], grant: LostGrant) -> None:
+        """Record a loss."""
+        if (alive := acquired_by()) is not None:
+            self.setdefault(ref(alive, lambda key: self.pop(key, None)), {})[grant.title] = grant
+
+    def acquired_again(self, acquired_by: ref[Any], title: str) -> None:
+        """Drop a loss, because its acquirer starts over with a new grant."""
+        self.get(acquired_by, {}).pop(title, None)
+
+    def check_write(self) -> None:
+        """Raise SessionExpired, once, if the caller has lost a grant without knowing."""
+        for grant in self.pop(acquirer(caller()), {}).values():
+            if not grant.is_loss_reported:
+                raise SessionExpired(
+                    f"this write was not sent: {grant.title}, which this code acquired, was lost "
+                    "with its session. Acquire it again before continuing"
+                )
