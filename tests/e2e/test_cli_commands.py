@@ -153,7 +153,7 @@ def test_a_typed_map_cannot_be_poisoned_and_shows_what_was(run: Run, cluster: Lo
     anyio.run(write)
     refused = run("set", "stock", "pears", "many")
     assert refused.code == ExitCode.USAGE
-    assert "map 'stock' holds whole numbers, and 'many'" in refused.err
+    assert "map 'stock' holds whole numbers, but 'many'" in refused.err
     assert run("set", "stock", "pears", "-4").code == 0
     assert run("set", "documents", "b", '{"n": 2}').code == 0
     assert anyio.run(read) == (-4, {"n": 2})
