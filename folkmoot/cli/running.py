@@ -8,10 +8,12 @@ What it held or waited for is free at once, and not when the session would have 
 
 from __future__ import annotations
 
+import asyncio
 import select
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
 from types import FrameType
 
 import anyio
@@ -92,6 +94,27 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
         return anyio.run(until_stopped)
     finally:
         blocked_output.stop_giving_up()
+
+
+async def cancel_on_signal(main: Callable[..., Awaitable[int]], *args: object) -> int:
+    """Await `main(*args)`. Until it installs its own handlers, signal n cancels it: 128 + n.
+
+    The default handlers raise in whichever task is running, which breaks its task group. A second
+    signal still does so, in case a step blocks. For asyncio only.
+    """
+    loop, received = asyncio.get_running_loop(), list[int]()
+
+    def handle(number: int, frame: FrameType | None) -> None:
+        if received:
+            raise KeyboardInterrupt(number)
+        received.append(number)
+        loop.call_soon_threadsafe(scope.cancel)
+
+    with anyio.CancelScope() as scope, ExitStack() as restore:
+        for number in heeded((*TO_END, signal.SIGHUP)):
+            restore.callback(signal.signal, number, signal.signal(number, handle))
+        return await main(*args)
+    return 128 + received[0]
 
 
 async def _wait_for_reader_to_go(stop: Callable[[int], None]) -> None:

@@ -143,6 +143,7 @@ def server(
 
     from folkmoot.cli.blocked_output import STDERR, STDOUT, written_by_thread
     from folkmoot.cli.report import report
+    from folkmoot.cli.running import cancel_on_signal
     from folkmoot.transport.descriptors import raise_limit
 
     require_posix("a server")
@@ -158,7 +159,9 @@ def server(
         start_logging(log_level)
         arguments = config, kinds, options.config, (errors, printed)
         try:
-            return anyio.run(serve, *arguments, backend_options={"use_uvloop": has_uvloop()})
+            return anyio.run(
+                cancel_on_signal, serve, *arguments, backend_options={"use_uvloop": has_uvloop()}
+            )
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
             return report(error, as_json=options.json, debug=options.debug)
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.cli.processes import free_ports
 from folkmoot.transport.tcp import TcpTransport
 from tests.core.standalone import Standalone
 from tests.docs.test_snippets import pages
@@ -27,3 +29,23 @@ async def test_a_program_that_is_told_to_stop_releases_its_lock() -> None:
                 seen = [type(await anext(changes)) for _ in range(2)]
             assert seen == [folkmoot.Granted, folkmoot.Released], "and not Lost"
             assert (await lock.acquire_nowait()).held
+
+
+def test_a_signal_inside_a_background_task_ends_a_starting_server_cleanly(tmp_path):
+    program = """if True:
+        import signal
+        from folkmoot.cli import main
+        from folkmoot.transport.resolver import Resolver
+
+        async def interrupted(*_):
+            signal.raise_signal(signal.SIGTERM)
+
+        Resolver.run = interrupted
+        main()
+    """
+    peer, client, absent = free_ports(3)
+    options = ["--address", f"127.0.0.1:{peer},127.0.0.1:{client}", "--join", f"127.0.0.1:{absent}"]
+    command = [sys.executable, "-c", program, "server", "--data-dir", tmp_path, *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    assert done.returncode == 143
+    assert "Traceback" not in done.stderr
