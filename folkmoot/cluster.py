@@ -236,6 +236,10 @@ class Cluster:
             else:
                 from folkmoot.node import Node  # servers only where one is embedded
 
+                if self._data_dir is not None and sys.platform == "linux":
+                    from folkmoot.shared.path_claim import check_not_replaced
+
+                    check_not_replaced(self._data_dir)
                 storage = StorageConfig(keyring=os.environ.get("FOLKMOOT_STORAGE_KEYRING", ""))
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)

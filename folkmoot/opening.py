@@ -19,7 +19,15 @@ from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained, warn
-from folkmoot.url import MEMORY, URL_VARIABLE, check_secure, configured_url, is_ambiguous, place_of
+from folkmoot.url import (
+    MEMORY,
+    URL_VARIABLE,
+    check_secure,
+    configured_url,
+    is_ambiguous,
+    is_suspicious_share,
+    place_of,
+)
 
 logger = loggers.general
 
@@ -93,6 +101,13 @@ def open(
             "open(%r) creates the directory %s for an embedded node. Write './%s' to silence this "
             "warning, or 'folkmoot://%s' to connect to a host of that name.",
             *(url, os.path.abspath(url), url, url),
+            extra={"folkmoot_event": "directory"},
+        )
+    if is_suspicious_share(url):
+        logger.warning(
+            "open(%r) creates a directory: everything after shared:// is a literal path. Use "
+            "folkmoot://HOST:PORT for a server, and config= for options.",
+            url,
             extra={"folkmoot_event": "directory"},
         )
     return Cluster(addresses, directory, machines=classes, config=config)

@@ -88,6 +88,16 @@ def is_ambiguous(url: object) -> bool:
     return isinstance(url, str) and not os.path.dirname(url) and not os.path.isdir(url)
 
 
+def is_suspicious_share(url: object) -> bool:
+    """Return whether a `shared://` URL names a missing path that looks like an address or query."""
+    if not isinstance(url, str) or not url.startswith(SHARED):
+        return False
+    path = url.removeprefix(SHARED)
+    return (
+        bool(_LIKE_AN_ADDRESS.match(path) or re.search(r"\?\w+=", path)) and not Path(path).exists()
+    )
+
+
 def configured_url(url: str | None, setting: str) -> str | None:
     """Validate and return a URL that was read from an environment variable or a setting."""
     if url is not None:

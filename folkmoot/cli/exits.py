@@ -121,6 +121,7 @@ _HINT_BY_CAUSE = {
     OTHER_RELEASE: _RELEASES,
     TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
     "; clients connect to ": "use the server's client address in --url or FOLKMOOT_URL",
+    "shared:///": "its server runs while a process has it open, and logs to .shared/server.log",
     "TLS: ": _TLS_MISMATCH,
     "during the TLS handshake": _TLS_MISMATCH,
 }

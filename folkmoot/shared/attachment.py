@@ -7,8 +7,7 @@ import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-import anyio
-
+from folkmoot.core import real_time
 from folkmoot.core.errors import StorageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.shared import directory
@@ -16,6 +15,7 @@ from folkmoot.shared.boot import Mode
 from folkmoot.shared.control import ServerInfo, check_compatible, query
 from folkmoot.shared.launcher import Launcher, interpreter
 from folkmoot.shared.layout import POLL_S, FileLock, Layout
+from folkmoot.shared.path_claim import PathClaim, check_not_replaced
 
 SPAWN_WAIT_S = 0.5
 """A client gives another one to two times this long to launch the server. It may be paused."""
@@ -31,6 +31,7 @@ class Attachment:
         keyring = os.environ.get("FOLKMOOT_STORAGE_KEYRING", "")
         self.layout = Layout(root)
         self._launcher = Launcher(self.layout, machines, keyring)
+        self._claim = PathClaim(root)
         self._own = ServerInfo.of(machines, keyring)
         self._last_server: ServerInfo | None = None
 
@@ -44,24 +45,28 @@ class Attachment:
             await _share(self.layout.users)
             self._last_server = await self._find_server(on_silence)
             await _share(self.layout.sessions)
+            check_not_replaced(self.layout.root)
+            self._claim.acquire()
         except OSError as error:
             raise StorageError(f"cannot share {self.layout.root}: {error}") from error
 
     async def detach(self) -> None:
         """Release the directory. The last client waits for the background server to exit."""
         layout = self.layout
-        with anyio.move_on_after(EXIT_TIMEOUT_S, shield=True), suppress(OSError):
+        with real_time.move_on_after(EXIT_TIMEOUT_S, shield=True), suppress(OSError):
+            self._claim.release()
             layout.sessions.release()
             layout.users.release()
             while layout.has_server():
                 server = await query(layout)
                 if server is not None and not server.stopping:
                     return
-                await anyio.sleep(POLL_S)
+                await real_time.sleep(POLL_S)
 
     async def _prepare(self) -> None:
         layout = self.layout
         directory.validate(layout.root)
+        check_not_replaced(layout.root)
         if self._last_server is not None:
             directory.require_data(layout.root)  # never recreate a deleted directory
         elif not layout.exists():  # fail before creating anything
@@ -75,7 +80,7 @@ class Attachment:
         # Only once: the release on disk may be older than the one that this process imported.
         may_upgrade = self._last_server is None
         while True:
-            with anyio.move_on_after(SILENCE_S) as asking:
+            with real_time.move_on_after(SILENCE_S) as asking:
                 server = await query(layout)
             if asking.cancelled_caught:
                 on_silence()
@@ -94,18 +99,20 @@ class Attachment:
         last, spawn = self._last_server, self.layout.spawn
         # Clients with all the machines of the previous server, and its release, go first.
         defers = last is not None and (self._own.lacks(last) or self._own.is_older(last))
-        deadline = anyio.current_time() + SPAWN_WAIT_S * random.SystemRandom().uniform(1, 2)
+        now = real_time.deadline_clock()
+        deadline = now() + SPAWN_WAIT_S * random.SystemRandom().uniform(1, 2)
         try:
             while not is_under_way():
-                if anyio.current_time() >= deadline or (not defers and spawn.try_acquire()):
+                if now() >= deadline or (not defers and spawn.try_acquire()):
+                    check_not_replaced(self.layout.root)
                     return await self._launcher.launch(mode)
-                await anyio.sleep(POLL_S)
+                await real_time.sleep(POLL_S)
         finally:
             spawn.release()
-        await anyio.sleep(2 * POLL_S)
+        await real_time.sleep(2 * POLL_S)
         return False
 
 
 async def _share(lock: FileLock) -> None:
-    while not lock.try_acquire(shared=True):  # noqa: ASYNC110 - another process
-        await anyio.sleep(POLL_S)
+    while not lock.try_acquire(shared=True):
+        await real_time.sleep(POLL_S)

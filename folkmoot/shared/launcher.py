@@ -13,6 +13,7 @@ from pathlib import Path
 
 import anyio
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
@@ -78,7 +79,7 @@ class Launcher:
                 os.close(writer)
             output = _Output(reader)
             # Until the server holds STARTING, a closing client could not know to wait for it.
-            with anyio.move_on_after(_DETACH_TIMEOUT_S, shield=True):
+            with real_time.move_on_after(_DETACH_TIMEOUT_S, shield=True):
                 while not output.report and await output.read():
                     pass
                 await _reap(pid)
@@ -126,8 +127,8 @@ class _Output:
 
 async def _reap(pid: int) -> None:
     with suppress(ChildProcessError):  # the application may reap all children, as gunicorn does
-        while not posix.waitpid(pid, os.WNOHANG)[0]:  # noqa: ASYNC110 - another process
-            await anyio.sleep(POLL_S)
+        while not posix.waitpid(pid, os.WNOHANG)[0]:
+            await real_time.sleep(POLL_S)
 
 
 def interpreter() -> str:

@@ -10,6 +10,7 @@ import errno
 import fcntl
 import os
 from contextlib import suppress
+from typing import Protocol
 
 SUBDIRECTORY = ".shared"
 POLL_S = 0.01
@@ -32,7 +33,7 @@ class FileLock:
             return True
         self.release()
         self._descriptor, self._pid = os.open(self.path, _FLAGS, 0o600), os.getpid()
-        _OPEN.add(self)
+        HELD_LOCKS.add(self)
         try:
             self._apply(
                 self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
@@ -54,7 +55,7 @@ class FileLock:
     def release(self) -> None:
         """Release the lock. Idempotent."""
         descriptor, self._descriptor = self._descriptor, None
-        _OPEN.discard(self)
+        HELD_LOCKS.discard(self)
         if descriptor is not None:
             if self._pid == os.getpid():  # a fork made by C code may still have a copy
                 self._apply(descriptor, fcntl.LOCK_UN)
@@ -133,11 +134,16 @@ class Layout:
         return set()
 
 
-_OPEN: set[FileLock] = set()
+class _Releasable(Protocol):
+    def release(self) -> None: ...
+
+
+HELD_LOCKS: set[_Releasable] = set()
+"""What a forked child must drop."""
 
 
 def _after_fork() -> None:
-    for lock in _OPEN.copy():
+    for lock in HELD_LOCKS.copy():
         lock.release()
 
 

@@ -22,6 +22,7 @@ from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo
 from folkmoot.shared.host import Host, take_over
 from folkmoot.shared.layout import Layout
+from folkmoot.shared.path_claim import check_not_replaced
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.url import DEFAULT_PORT
 
@@ -59,6 +60,7 @@ class StandaloneNode(Node):
 
     async def __aenter__(self) -> Self:
         layout = self._layout
+        check_not_replaced(layout.root)
         async with AsyncExitStack() as stack:
             for lock in layout.serving, layout.starting, layout.takeover:
                 stack.callback(lock.release)

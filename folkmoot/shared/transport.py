@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import anyio
 from anyio.abc import UNIXSocketStream
 
+from folkmoot.core import real_time
 from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.policy import LOCAL
@@ -91,7 +92,7 @@ class _SharedTransport(BaseTransport):
             search.error = error
         search.done.set()
         if search.error is not None:
-            await anyio.sleep(RETRY_S)
+            await real_time.sleep(RETRY_S)
         self._search = None
 
     async def _link(self, sock: socket.socket, receiver: Receiver, limit: int) -> BaseLink:

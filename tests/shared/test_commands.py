@@ -30,7 +30,8 @@ def test_commands_start_a_server_and_status_lists_processes(shared):
     assert shared.cli("counter", "n", "add") == (0, "1\n")
     assert shared.cli("snapshot", "save", "backup")[0] == 0
     assert not shared.layout.has_server()
-    assert "no server is running" in shared.cli("status")[1]
+    code, output = shared.cli("status")
+    assert (code, "no server is running" in output, "folkmoot up" in output) == (69, True, False)
     with shared.open(name="web") as cluster:
         assert cluster.counter("n").get() == 1
         status = json.loads(shared.cli("--json", "status")[1])["shared"]

@@ -73,7 +73,7 @@ def test_a_machine_that_differs_on_disk(shared, monkeypatch, change):
 @pytest.mark.slow
 def test_a_directory_that_is_open_exclusively(shared):
     with folkmoot.sync.open(shared.path) as owner:
-        with pytest.raises(folkmoot.DirectoryLocked, match=f"pid {os.getpid()}"):
+        with pytest.raises(folkmoot.DirectoryLocked, match=f"pid {os.getpid()}.*folkmoot://"):
             shared.open().start()
         assert owner.counter("n").add(1) == 1
 
@@ -96,3 +96,15 @@ def test_a_peer_of_another_user_is_rejected(monkeypatch):
 def test_the_interpreter_is_found_under_uwsgi(monkeypatch):
     monkeypatch.setattr(sys, "executable", "/usr/bin/uwsgi")
     assert launcher.interpreter().startswith(f"{sys.prefix}/bin/python")
+
+
+@pytest.mark.parametrize(
+    ("path", "warns"),
+    [("127.0.0.1:7400", True), ("./x?timeout=5", True), ("data", False), ("./a:1", False)],
+)
+def test_a_new_path_that_looks_like_an_address_warns(tmp_path, monkeypatch, caplog, path, warns):
+    monkeypatch.chdir(tmp_path)
+    folkmoot.open(f"shared://{path}")
+    (tmp_path / path).mkdir()
+    folkmoot.open(f"shared://{path}")
+    assert caplog.text.count("literal path") == warns

@@ -206,7 +206,7 @@ def test_a_moved_directory_is_not_recreated(shared):
         cluster.counter("n").add(1)
         pid, moved = shared.server_pid, shared.path.rename(shared.path.with_name("moved"))
         os.kill(pid, signal.SIGKILL)
-        with pytest.raises(folkmoot.OperationTimeout, match="no Folkmoot data directory"):
+        with pytest.raises(folkmoot.OperationTimeout, match="moved, deleted or replaced"):
             cluster.counter("n").get(timeout=1)
         assert not shared.path.exists()
         moved.rename(shared.path)
@@ -253,3 +253,45 @@ def test_a_lock_delay_applies_after_the_only_client_crashes(shared):
     wait_until(lambda: not shared.layout.has_server())
     with shared.open() as cluster:
         assert not can_lock(cluster, 0.3)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("change", ["move", "delete", "empty", "copy"])
+def test_a_path_is_not_reused_while_clients_of_its_old_directory_live(shared, change):
+    holder = start_holder(shared)
+    holder.send_signal(signal.SIGSTOP)
+    os.kill(shared.server_pid, signal.SIGTERM)
+    wait_until(lambda: not shared.layout.has_server())
+    if change == "delete":
+        shutil.rmtree(shared.path)
+    elif change == "empty":
+        for path in shared.path.iterdir():
+            (shutil.rmtree if path.is_dir() else os.unlink)(path)
+    else:
+        moved = shared.path.rename(shared.path.with_name("moved"))
+        if change == "copy":
+            shutil.copytree(moved, shared.path)
+    before = set(shared.path.parent.rglob("*"))
+    for url in shared.url, shared.path:
+        with pytest.raises(folkmoot.DirectoryLocked, match="moved, deleted or replaced"):
+            folkmoot.sync.open(url).start().close()
+    assert set(shared.path.parent.rglob("*")) == before
+    folkmoot.sync.open(shared.path.with_name("sibling")).start().close()
+    holder.kill()
+    holder.wait()
+    with folkmoot.sync.open(shared.path) as cluster:
+        assert can_lock(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_a_frozen_clock(shared, backend):
+    program = f"""
+import anyio, folkmoot, freezegun
+async def main():
+    with freezegun.freeze_time("2020-01-01"):
+        async with folkmoot.open() as cluster:
+            print(await cluster.counter("n").add(1))
+anyio.run(main, backend={backend!r})
+"""
+    assert shared.start("-c", program).communicate(timeout=25)[0] == "1\n"

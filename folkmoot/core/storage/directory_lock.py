@@ -112,8 +112,9 @@ class DirectoryLock:
         with contextlib.suppress(OSError):
             holder = (self._root / _NAME).read_text("utf-8", "replace").strip()
         return DirectoryLocked(
-            f"{self._root} is held by {holder or 'another process'}: stop that process, or "
-            f"open shared://{self._root} in every process to share the directory"
+            f"{self._root} is held by {holder or 'another process'}: stop that process. If it is a "
+            "`folkmoot server`, you can connect to its folkmoot:// address instead. Programs can "
+            f"share the directory if all of them, including that one, open shared://{self._root}"
         )
 
 
