@@ -127,6 +127,9 @@ class Group(Mapped[V], Generic[V]):
 
         Raises:
             ConditionFailed: On entry, the name is still in use after `timeout`.
+            OperationTimeout: The request could not be sent within a nonzero `timeout`, or within
+                a second if that is longer.
+            OutcomeUnknown: It was sent but not answered in that time. It is withdrawn.
         """
         values = self._map._values  # noqa: SLF001 - of the same kit
         return Membership(self._resource, values, name, value, timeout)

@@ -1873,6 +1873,9 @@ class Group(Proxy[_group.Group[V]], Generic[V]):
 
         Raises:
             ConditionFailed: On entry, the name is still in use after `timeout`.
+            OperationTimeout: The request could not be sent within a nonzero `timeout`, or within
+                a second if that is longer.
+            OutcomeUnknown: It was sent but not answered in that time. It is withdrawn.
         """
         return Membership(
             self._cluster, lambda: self._async.join(value, name=name, timeout=timeout)

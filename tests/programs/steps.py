@@ -411,7 +411,10 @@ async def read_until(
 async def join(turn: Turn) -> None:
     proxy, name = turn.proxy("group"), turn.random.choice(("", "x"))
     turn.excused.append(folkmoot.ConditionFailed)
-    async with proxy.join(1, name=name, timeout=turn.random.choice((0, 0.3))) as me:
+    timeout = turn.random.choice((0, 0.3))
+    if timeout and turn.plan.has(OUTAGES):
+        turn.excused.append(folkmoot.OperationTimeout)
+    async with proxy.join(1, name=name, timeout=timeout) as me:
         if turn.chance():
             await me.update(2, timeout=turn.timeout())
         is_there = me.name in await proxy.members()
