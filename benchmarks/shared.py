@@ -142,6 +142,7 @@ async def measure_startup(place: Path) -> dict[str, float]:
     command += ["--address", f"127.0.0.1:{peer},127.0.0.1:{port}"]
     start = time.monotonic()
     with running(command, socket.AF_INET, ("127.0.0.1", port)):
+        figures["plain server listening s"] = time.monotonic() - start
         async with folkmoot.open(f"folkmoot://127.0.0.1:{port}") as cluster:
             await cluster.counter("n").add(1)
             figures["plain server s"] = time.monotonic() - start
