@@ -458,7 +458,7 @@ def test_an_embedded_cluster_is_not_copied_by_a_fork(url: str) -> None:
     """
     found = output_of(text, url)
     assert "keep no other out" in found
-    assert "open folkmoot://" in found
+    assert "or servers (folkmoot://" in found
 
 
 def test_a_process_that_is_spawned_gets_the_cluster(url: str) -> None:

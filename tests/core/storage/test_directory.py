@@ -58,7 +58,7 @@ def test_a_directory_in_use_is_refused_though_its_lock_file_was_removed(tmp_path
     """Reproduces two processes in one directory, whose log both destroyed."""
     log = Log(DirectoryFiles(tmp_path))
     (tmp_path / "LOCK").unlink()
-    with pytest.raises(DirectoryLocked, match=f"{tmp_path} is held by another process: one"):
+    with pytest.raises(DirectoryLocked, match=f"{tmp_path} is held by another process: stop"):
         open_log(DirectoryFiles(tmp_path))
     log.store.free_bytes()  # a server asks all the time
     with pytest.raises(DirectoryLocked, match=f"held by pid {os.getpid()} "):
