@@ -159,6 +159,8 @@ def reentry_error(title: str) -> UsageError:
 def _check_reentry(claim: Claim) -> None:
     client = claim.client
     earlier = client.requested.get(claim.requester, ())
+    if not client.requested:
+        return
     for other in client.guarding.enclosing():
         if not isinstance(other, Claim) or other.resource is not claim.resource:
             continue

@@ -160,7 +160,7 @@ class Claim(Request):
 
     def check(self) -> None:
         """Raise unless it is held."""
-        if not self.is_held:
+        if self.loss() is not None or self.status[0] is not State.HELD:
             ending = self.loss()
             raise NotHeld(f"{self.title} was released") if ending is None else self.error(ending)
 

@@ -30,7 +30,7 @@ def running_backend() -> Backend:
 
     Raises UsageError when no event loop runs in this thread.
     """
-    if "trio" in sys.modules and _in_trio_task():
+    if "trio" in sys.modules and _trio.in_task():
         return "trio"
     try:
         asyncio.get_running_loop()
@@ -45,7 +45,7 @@ def running_task() -> object:
     `anyio.get_current_task().id` is its `id()`, which Python gives to another task once this one
     has ended: never remember a task by that.
     """
-    if "trio" in sys.modules and _in_trio_task():
+    if "trio" in sys.modules and _trio.in_task():
         return sys.modules["trio"].lowlevel.current_task()
     try:
         return asyncio.current_task()
@@ -68,11 +68,18 @@ def caller() -> object:
     return ON_BEHALF_OF.get() or running_task()
 
 
-def _in_trio_task() -> bool:
-    try:
-        return bool(sys.modules["trio"].lowlevel.in_trio_task())
-    except AttributeError:  # trio before 0.29, or another thread is still importing it
-        return False
+class _Trio:
+    """Holds trio's `in_trio_task`. The first successful lookup replaces the method below."""
+
+    def in_task(self) -> bool:
+        try:
+            vars(self)["in_task"] = sys.modules["trio"].lowlevel.in_trio_task
+        except AttributeError:  # trio before 0.29, or another thread is still importing it
+            return False
+        return self.in_task()
+
+
+_trio = _Trio()
 
 
 def _no_loop() -> UsageError:

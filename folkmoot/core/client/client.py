@@ -261,7 +261,8 @@ class Client:
         Once true, it stays true and the session ends, even if an unread acknowledgement would
         have extended the deadline. Raises UsageError in a forked process.
         """
-        self._home.check_process()
+        if self._home.is_fork:
+            self._home.check_process()
         # The loop may replace the session at any point. Reading it last proves that the deadline
         # was that of this session.
         is_late = self._now() >= self.core.signs.local_deadline
