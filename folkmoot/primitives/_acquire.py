@@ -84,7 +84,8 @@ class Acquisition:
         claim = self.claim
         if claim.client.collector is not None:
             claim.client.check_alone(f"acquiring {claim.title}")
-        if claim.kind.is_exclusive and self.timeout_ms != 0 and not CHOICE.get():
+        may_reenter = claim.client.requested and claim.kind.is_exclusive
+        if may_reenter and self.timeout_ms != 0 and not CHOICE.get():
             _check_reentry(claim)
         claim.open()
 
@@ -159,8 +160,6 @@ def reentry_error(title: str) -> UsageError:
 def _check_reentry(claim: Claim) -> None:
     client = claim.client
     earlier = client.requested.get(claim.requester, ())
-    if not client.requested:
-        return
     for other in client.guarding.enclosing():
         if not isinstance(other, Claim) or other.resource is not claim.resource:
             continue

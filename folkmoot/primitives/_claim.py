@@ -160,7 +160,8 @@ class Claim(Request):
 
     def check(self) -> None:
         """Raise unless it is held."""
-        if self.loss() is not None or self.status[0] is not State.HELD:
+        is_late = self.status[0] in GRANTED and self.client.has_expired(self._session_id)
+        if is_late or self.status[0] is not State.HELD:  # read again: the loop may have run
             ending = self.loss()
             raise NotHeld(f"{self.title} was released") if ending is None else self.error(ending)
 

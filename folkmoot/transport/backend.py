@@ -30,8 +30,11 @@ def running_backend() -> Backend:
 
     Raises UsageError when no event loop runs in this thread.
     """
-    if "trio" in sys.modules and _trio.in_task():
-        return "trio"
+    try:
+        if "trio" in sys.modules and sys.modules["trio"].lowlevel.in_trio_task():
+            return "trio"
+    except AttributeError:  # trio before 0.29, or another thread is still importing it
+        pass
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -45,8 +48,11 @@ def running_task() -> object:
     `anyio.get_current_task().id` is its `id()`, which Python gives to another task once this one
     has ended: never remember a task by that.
     """
-    if "trio" in sys.modules and _trio.in_task():
-        return sys.modules["trio"].lowlevel.current_task()
+    try:
+        if "trio" in sys.modules and sys.modules["trio"].lowlevel.in_trio_task():
+            return sys.modules["trio"].lowlevel.current_task()
+    except AttributeError:  # trio before 0.29, or another thread is still importing it
+        pass
     try:
         return asyncio.current_task()
     except RuntimeError:
@@ -66,20 +72,6 @@ def is_stray_cancellation(error: BaseException) -> bool:
 def caller() -> object:
     """Return who asks: the thread for which the running task works, or else the task itself."""
     return ON_BEHALF_OF.get() or running_task()
-
-
-class _Trio:
-    """Holds trio's `in_trio_task`. The first successful lookup replaces the method below."""
-
-    def in_task(self) -> bool:
-        try:
-            vars(self)["in_task"] = sys.modules["trio"].lowlevel.in_trio_task
-        except AttributeError:  # trio before 0.29, or another thread is still importing it
-            return False
-        return self.in_task()
-
-
-_trio = _Trio()
 
 
 def _no_loop() -> UsageError:

@@ -17,7 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("campaign", [request, value, 0, None]),
         ("withdraw", [request]),
         ("release", [number]),
-        ("extend" if request % 2 else "folkmoot_add_ttl", [number, 9]),
+        ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("resign", random.choice([[], [number], [None, True], [number, True]])),
         ("proclaim", [number, value]),
         *[(name, [number]) for name in ("promote", "transfer", "evict")],

@@ -16,7 +16,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("acquire", [request, random.choice([None, None, 0, 4, 15])]),
         ("acquire", [request, None]),
         ("acquire", [request, None, 5, "why"]),
-        ("extend" if request % 2 else "folkmoot_add_ttl", [number, 9]),
+        ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         ("release", [number]),
         ("release", [number]),

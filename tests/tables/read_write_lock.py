@@ -17,7 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("acquire", [request, None]),
         ("acquire", [request, None, True, 5, "why"]),
         ("downgrade", [number]),
-        ("extend" if request % 2 else "folkmoot_add_ttl", [number, 9]),
+        ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *[(name, [number]) for name in ("release", "release", "evict")],
         *SUBSCRIBE,

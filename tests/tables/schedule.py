@@ -16,7 +16,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("fire", [request, number + random.randrange(3), random.random() < 0.5])] * 3,
         *[("begin", [number, number + random.randrange(3)])] * 2,
         *[("release", [number])] * 2,
-        ("extend" if request % 2 else "folkmoot_add_ttl", [number, 9]),
+        ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *SUBSCRIBE,
     ]

@@ -18,7 +18,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("drain", [request]),
         ("keep", [number, permits]),
         ("resize", [random.randrange(5)]),
-        ("extend" if request % 2 else "folkmoot_add_ttl", [number, 9]),
+        ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *[(name, [number]) for name in ("release", "release", "evict")],
         *SUBSCRIBE,

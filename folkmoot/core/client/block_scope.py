@@ -20,17 +20,14 @@ class BlockScope:
     anyio takes that for a cancellation from outside, and would let the scope's own one escape.
     """
 
-    __slots__ = ("_cancelling", "_scope", "task")
+    __slots__ = ("_cancelling", "_scope", "enter", "task")
 
     def __init__(self) -> None:
         self.task = running_task()
         self._scope = anyio.CancelScope()
+        self.enter = self._scope.__enter__
         self._cancelling = 0
         """`Task.cancelling()` just before this scope was cancelled."""
-
-    def enter(self) -> None:
-        """Enter the scope."""
-        self._scope.__enter__()
 
     def cancel(self) -> None:
         """Cancel the block."""

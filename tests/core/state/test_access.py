@@ -78,8 +78,8 @@ def code(answer: Any) -> Any:
 def calls_of(machine: type[Machine]) -> dict[str, list[Any]]:
     """Return arguments with which each command gets into the log."""
     random, found = Random(0), dict[str, list[Any]]()
-    for _ in range(2000):
-        name, args = drawn(TABLES[machine.type_name], random, 5)
+    for number in [5] * 2000 + [6] * 200:  # some commands are drawn only for even numbers
+        name, args = drawn(TABLES[machine.type_name], random, number)
         found.setdefault(name, args)
     for name, inherited in {"release": [5], "extend": [5, 5], "withdraw": [5]}.items():
         found.setdefault(name, inherited)

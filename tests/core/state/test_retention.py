@@ -33,7 +33,7 @@ SEEDS = 30
 @pytest.mark.parametrize("kind", MACHINES, ids=[kind.type_name for kind in MACHINES])
 def test_every_command_of_every_machine_has_its_part_in_the_histories(kind: Any) -> None:
     make, random = OPERATIONS[kind.type_name], Random(1)
-    drawn = {make(random, 1)[0] for _ in range(1000)}
+    drawn = {make(random, number)[0] for number in [1, 2] * 1000}
     assert drawn == set(kind.commands) - {"fault"}
 
 
