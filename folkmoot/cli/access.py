@@ -57,7 +57,7 @@ def _what(context: click.Context, parameter: click.Parameter, what: str) -> str:
     if not name or "*" in what or name != what:
         hint = "rules match prefixes only at '/', so add a rule for each resource"
         if name and "*" not in name and what.startswith(name + "/"):
-            hint = f"use {name!r}, which covers all that is below it"
+            hint = f"use {name!r}, which covers every name below it"
         raise click.BadParameter(f"{what!r} is neither '*' nor a whole name: {hint}.")
     return name
 

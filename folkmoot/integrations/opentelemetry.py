@@ -18,8 +18,10 @@ from weakref import WeakKeyDictionary
 
 from opentelemetry import metrics, trace
 
-from folkmoot import FolkmootError, ResourceHandle, __version__
+from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.client.telemetry import Claim
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.version import __version__
 
 # Bucket boundaries. The first are those of the semantic conventions for database clients.
 _OPERATION_BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)

@@ -16,8 +16,8 @@ _REASON = "a folkmoot grant was lost"
 class BlockScope:
     """A cancel scope that recognizes its own cancellation.
 
-    Before Python 3.13, a failed `asyncio.TaskGroup` leaves `Task.cancelling()` raised for good.
-    anyio takes that for a cancellation from outside, and would let the scope's own one escape.
+    Before Python 3.13, a failed `asyncio.TaskGroup` leaves `Task.cancelling()` above zero.
+    anyio mistakes that for an external cancellation, and propagates the scope's own cancellation.
     """
 
     __slots__ = ("_cancelling", "_scope", "enter", "task")

@@ -1,4 +1,4 @@
-"""Grants without a block that were lost with their session, until the application knows.
+"""Tracks lost grants from a bare `acquire()` until the application learns of the loss.
 
 No block can be cancelled for a grant from a bare `acquire()`. After a pause, its acquirer would
 continue writing in the next session. So its first unfenced write fails instead.
@@ -18,7 +18,7 @@ THREAD_REQUEST: ContextVar[object] = ContextVar("folkmoot_request", default=None
 
 
 class LostGrant(Protocol):
-    """What is needed of a claim."""
+    """The part of a claim that this module uses."""
 
     is_loss_reported: bool
 
