@@ -308,6 +308,12 @@ class AdminConfig:
     anonymous_actions: bool = attrs.field(default=False, validator=_flag)
     """Without TLS, allow anyone who can reach the web console to break locks, end sessions and
     transfer leadership. With TLS, the access rules apply instead."""
+    browse_data: bool = attrs.field(default=False, validator=_flag)
+    """Show keys, values and messages in the web console. With TLS, the access rules apply. Without
+    TLS, anyone who can reach the console can read them, and `anonymous_actions` allows edits."""
+    allowed_hosts: str = attrs.field(default="", validator=_text)
+    """Comma-separated host names under which a console without TLS is served, in addition to IP
+    addresses, `localhost` and the host in `listen`."""
 
 
 @instead({})
