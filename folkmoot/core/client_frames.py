@@ -35,6 +35,7 @@ from typing import Any, NoReturn
 from folkmoot.core.batch import COMMANDS_HEADER
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError, text_of
+from folkmoot.core.types import plain_scalar
 from folkmoot.transport.codec import announced, count_parts, pack, pack_checked, unpack
 from folkmoot.transport.frame import encode_frame
 
@@ -261,7 +262,12 @@ def weigh_operation(
         except (ValueError, OverflowError):
             pass  # a number is too large, or a text is no UTF-8: `pack` says which
     # Packed at the depth that it has in a READ, so that what passes here passes the server's gate.
-    return pack([[fields]])[3:], sum(map(count_parts, args))
+    try:
+        data = pack([[fields]])
+    except UsageError:  # NumPy scalars are rare, so other calls do not pay for the conversion
+        fields[1] = [*map(plain_scalar, args)]
+        data = pack([[fields]])
+    return data[3:], sum(map(count_parts, args))
 
 
 def pack_resource(resource: object, *, fenced: bool = False) -> bytes:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import datetime
 import enum
-from typing import NewType
+import sys
+from typing import Any, NewType
 
 from folkmoot.core.errors import UsageError
 
@@ -19,11 +20,28 @@ DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""
 
 
+def plain_scalar(value: Any) -> Any:
+    """Convert a NumPy scalar or a subclass of str, int or float. Return anything else as it is."""
+    if isinstance(value, str):
+        return str.__str__(value)  # str() would give the name of an enum member
+    if isinstance(value, int):
+        return value if type(value) is bool else int.__int__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
+    # Only booleans and real numbers: item() would turn a datetime64 into a bare integer.
+    numpy_scalar = getattr(sys.modules.get("numpy"), "generic", ())
+    if issubclass(type(value), numpy_scalar) and value.dtype.kind in "biuf" and value.itemsize <= 8:
+        return value.item()
+    return value
+
+
 def seconds(duration: Duration, what: str = "timeout") -> float:
     """A duration in seconds, from 0 on. Raises UsageError, which calls it `what`."""
     value: object = (
         duration.total_seconds() if isinstance(duration, datetime.timedelta) else duration
     )
+    if type(value) is not float and type(value) is not int:
+        value = plain_scalar(value)
     if isinstance(value, int | float) and 0 <= value <= DURATION_MAX_S:
         return value
     raise UsageError(
@@ -38,15 +56,17 @@ _INTEGER_MIN, _INTEGER_MAX = -(1 << 63), (1 << 63) - 1
 
 def integer(value: int, what: str, least: int = _INTEGER_MIN) -> int:
     """Return a whole number of 64 bits. Raises UsageError, which calls it `what`."""
+    if type(value) is not int:
+        value = plain_scalar(value)
     if type(value) is int and least <= value <= _INTEGER_MAX:
         return value
     range_of = "" if least == _INTEGER_MIN else f" of at least {least}"
     raise UsageError(f"{what}={value!r}: expected a 64-bit integer{range_of}")
 
 
-def check_text(value: str, what: str) -> None:
+def check_text(value: object, what: str) -> None:
     """Raise UsageError, which calls it `what`, for what is no text."""
-    if type(value) is not str:
+    if not isinstance(value, str):
         raise UsageError(f"{what}={value!r}: expected a string, such as {what}={str(value)!r}")
 
 

@@ -1,4 +1,4 @@
-"""Typed values: attrs classes, dataclasses and types made of these, as plain data and back.
+"""Typed values: attrs classes, dataclasses, models and types made of these, as plain data.
 
 Pure: no I/O, no clock, no randomness. Imported only where a proxy has a `type=`: it loads cattrs.
 
@@ -36,6 +36,7 @@ from cattrs.gen import make_mapping_unstructure_fn
 from cattrs.preconf.json import make_converter
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.types import plain_scalar
 from folkmoot.primitives._typed_fields import (
     ABSENT,
     Fields,
@@ -44,6 +45,7 @@ from folkmoot.primitives._typed_fields import (
     is_compared,
     resolve_names,
 )
+from folkmoot.primitives._typed_models import is_model, model_items, register_models
 
 _PLAIN = (int, float, str, bool, bytes)
 _LEAVES = frozenset({*_PLAIN, type(None)})
@@ -91,7 +93,7 @@ class Structure:
         if hasattr(kind, "__required_keys__"):  # a TypedDict, also of typing_extensions
             _need(dict, value)
         elif isinstance(kind, type) and kind is not Any and not self._exact:
-            _need(kind, value)
+            _need(kind, plain_scalar(value) if kind in _PLAIN else value)
         try:
             return self._converter.unstructure(value, unstructure_as=kind)
         except KeyError as error:  # of a TypedDict
@@ -122,9 +124,13 @@ class Structure:
 
     def _loss(self, value: Any, back: Any) -> str:
         """Say where and how what has come back differs; empty: nothing is lost."""
+        if type(value) is not type(back) and type(back) in _LEAVES:
+            value = plain_scalar(value)
         kind = type(value)
         if kind in _LEAVES and kind is type(back) and value == back:
             return ""
+        if is_model(kind):
+            return self._loss_of_model(value, back)
         if isinstance(value, Mapping) and isinstance(back, Mapping):
             return self._loss_of_items(value, back)
         if _is_collection(value) and _is_collection(back):
@@ -139,6 +145,18 @@ class Structure:
         if is_kept:
             return ""
         return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
+
+    def _loss_of_model(self, value: object, back: object) -> str:
+        if type(back) is dict:  # no type was declared
+            back = self._converter.structure(back, type(value))
+        # Box(...) is read back as Box[int], which is a subclass.
+        if not isinstance(back, type(value)):
+            return f": {type(value).__qualname__} would come back as {type(back).__qualname__}"
+        found = model_items(back)
+        for name, item in model_items(value).items():
+            if loss := self._loss(item, found.get(name, ABSENT)):
+                return f".{name}{loss}"
+        return ""
 
     def _loss_of_fields(self, value: object, back: object) -> str:
         for name in self._fields.stored(type(value)):
@@ -214,6 +232,8 @@ class Structure:
 
 def _change(value: object, back: object) -> str:
     """Say how two leaves of one type differ. NaN, and a time in a repeated hour, equal nothing."""
+    if hasattr(value, "get_secret_value") and value != back:  # all secrets print alike
+        return ": the secret would be stored masked; add a field serializer that reveals it"
     if value == back or str(value) == str(back):
         return ""
     return f": {value!r:.60} would come back as {back!r:.60}{_MADE_ANEW}"
@@ -244,6 +264,7 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
     _look_through_qualifiers(converter)
     fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
+    register_models(converter, is_brief=is_brief)
     return converter, fields
 
 
@@ -343,6 +364,8 @@ def _checked(kind: type, write: Callable[[Any], object] = _same) -> Callable[[ob
     def check(value: object) -> object:
         if isinstance(value, Enum):
             return value.value
+        if type(value) is not kind:
+            value = plain_scalar(value)
         _need(kind, value)
         return write(value)
 

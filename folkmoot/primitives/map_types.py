@@ -95,7 +95,7 @@ class Range:
 
 def check_key(key: object, bytes_max: int, where: str) -> None:
     """Raise UsageError unless a key is text, TooLarge where it is too long."""
-    if type(key) is not str:
+    if not isinstance(key, str):
         raise UsageError(f"{where}: key {key!r} is of type {type(key).__name__}: keys are str")
     size_bytes = len(key.encode(errors="replace"))
     if size_bytes > bytes_max:

@@ -36,6 +36,7 @@ from typing import Any, Never
 import msgpack
 
 from folkmoot.core.errors import RemoteProtocolError, UsageError
+from folkmoot.core.types import plain_scalar
 
 DEPTH_MAX = 8
 """How deep data may nest: 1 is 0 deep, [] and [1] are 1 deep, [[]] is 2 deep."""
@@ -102,10 +103,7 @@ def pack(value: object) -> bytes:
     try:
         data: bytes = packer.pack(value)
     except (TypeError, ValueError, OverflowError) as error:
-        raise UsageError(
-            f"this {type(value).__name__} cannot be encoded: {error}; only None, bool, int of 64 "
-            "bits, float, str, bytes, list, tuple and dict can"
-        ) from error
+        raise _unsupported(value, error) from error
     _packers.append(packer)
     if type(value) is bytes or type(value) is str:
         return data
@@ -117,9 +115,63 @@ def pack(value: object) -> bytes:
     try:
         _try(data)
     except RemoteProtocolError as error:
-        why = "keys of a dict are str or bytes" if "map key" in str(error) else error
-        raise UsageError(f"this {type(value).__name__} cannot be encoded: {why}") from None
+        raise _unreadable(value, error) from None
     return data
+
+
+def _unsupported(value: object, error: Exception) -> UsageError:
+    return UsageError(
+        f"this {type(value).__name__} cannot be encoded: {error}; only None, bool, int of 64 "
+        "bits, float, str, bytes, list, tuple and dict can"
+    )
+
+
+def _unreadable(value: object, error: Exception) -> UsageError:
+    why = "keys of a dict are str or bytes" if "map key" in str(error) else error
+    return UsageError(f"this {type(value).__name__} cannot be encoded: {why}")
+
+
+def pack_relaxed(value: object, depth_max: int) -> bytes:
+    """Like `pack`, but accept NaN, NumPy scalars and `depth_max` levels. Not for frames."""
+    try:
+        data: bytes = msgpack.packb(value, strict_types=True, default=_scalar_or_plainly)
+    except (TypeError, ValueError, OverflowError) as error:
+        if "recursion limit" in str(error):
+            raise _unreadable(value, ValueError(f"nested more than {depth_max} deep")) from None
+        raise _unsupported(value, error) from error
+    try:
+        _decode_relaxed(data, depth_max)
+    except ValueError as error:
+        raise _unreadable(value, error) from None
+    return data
+
+
+def unpack_relaxed(data: bytes, depth_max: int) -> Any:
+    """Like `unpack`, but accept NaN and `depth_max` levels. Not for frames."""
+    try:
+        return _decode_relaxed(data, depth_max)
+    except ValueError as error:
+        raise _malformed(data, error) from error
+
+
+def _scalar_or_plainly(value: object) -> Any:
+    plain = plain_scalar(value)
+    return _plainly(value) if plain is value else plain
+
+
+def _decode_relaxed(data: bytes, depth_max: int) -> Any:
+    _scan(data, depth_max)
+    value = _decode(data, object_pairs_hook=_unique_keys)
+    if not _FILLER and _is_deeper(value, depth_max):
+        raise ValueError(f"nested more than {depth_max} deep")
+    return value
+
+
+def _is_deeper(value: object, depth: int) -> bool:
+    if not isinstance(value, list | dict):
+        return False
+    items = value.values() if isinstance(value, dict) else value
+    return depth == 0 or any(_is_deeper(item, depth - 1) for item in items)
 
 
 def is_plain(value: Any, depth: int = 2) -> bool:
@@ -314,16 +366,16 @@ def _elements(data: bytes, position: int) -> Iterator[object]:
             yield parser.unpack()
 
 
-def _scan(data: bytes) -> None:
+def _scan(data: bytes, depth_max: int = DEPTH_MAX) -> None:
     """Parse without building anything. Raises ValueError when too deep, too short or wrong."""
     total_bytes = len(_FILLER) + len(data)
     parser = msgpack.Unpacker(read_size=total_bytes, max_buffer_size=total_bytes)
-    parser.feed(_FILLER)
+    parser.feed(_FILLER[depth_max - DEPTH_MAX :])
     parser.feed(data)
     try:
         parser.skip()
     except msgpack.StackError:
-        raise ValueError(f"nested more than {DEPTH_MAX} deep") from None
+        raise ValueError(f"nested more than {depth_max} deep") from None
     except msgpack.OutOfData:
         raise ValueError("it ends before what it announces") from None
 

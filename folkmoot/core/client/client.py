@@ -59,7 +59,7 @@ from folkmoot.core.session.requests import Ending, Request, RequestTable
 from folkmoot.core.session.resources import Target, check_name
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
-from folkmoot.core.types import ConnectionState, Duration, seconds
+from folkmoot.core.types import ConnectionState, Duration, plain_scalar, seconds
 from folkmoot.core.usage_hints import warn
 from folkmoot.core.wakeup import Waiter, Wakeup, soon_caller
 from folkmoot.transport.link import Transport
@@ -292,7 +292,9 @@ class Client:
         """
         self.check_process()
         check_name(name, self.limits.name_bytes_max)
-        config = dict(config or {})
+        if type(name) is not str:
+            name = plain_scalar(name)
+        config = {key: plain_scalar(one) for key, one in dict(config).items()} if config else {}
         known = self._resources.get((name, type_name))
         if known is not None and not known.target.deleted:
             held = (known.target.type_version, known.target.config)
