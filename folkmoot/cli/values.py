@@ -1,6 +1,6 @@
 """Values of maps and topics as a user types them.
 
-Pure: no I/O, no clock, no randomness. The bytes that are stored do not say how they were made, and
+The codec record says how values are encoded, but not which types an application expects, and
 a value of another kind is one that programs cannot read. So what is there is looked at first: what
 is typed becomes the like of the value that it replaces, else of the others, and is refused where it
 cannot.
@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple, NoReturn
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, UsageError
+from folkmoot.stored_values import choose_codec
 from folkmoot.transport.codec import unpack
 
 Codec = Literal["msgpack", "json", "bytes"]
@@ -45,6 +46,8 @@ class TypedValues:
     """Under which the value stands that is replaced."""
     replaced: tuple[object, ...] = ()
     """That value, where there is one that says of which kind it is: it decides, not the others."""
+    is_certain: bool = False
+    """Whether the codec was given or recorded, so that no other is tried."""
 
     @classmethod
     def like(cls, where: str, samples: Iterable[bytes], said: Codec | None = None) -> TypedValues:
@@ -66,6 +69,16 @@ class TypedValues:
             return cls(where, "bytes", tuple(found))
         return cls(where, codec, tuple(read[codec]))
 
+    @classmethod
+    def of(
+        cls, where: str, recorded: str | None, samples: Iterable[bytes], explicit: str | None = None
+    ) -> TypedValues:
+        """Use the explicit codec, else the recorded one. Raises as `choose_codec` does."""
+        found = list(samples)
+        codec = choose_codec(where, recorded, explicit=explicit, samples=found)
+        like = cls.like(where, found, codec.name)
+        return attrs.evolve(like, is_certain=bool(explicit or recorded))
+
     def instead_of(self, key: str, data: bytes | None) -> TypedValues:
         """Return these for what shall stand under `key`, in place of `data`."""
         present = _NONE if data is None or self.codec == "bytes" else _SAMPLERS[self.codec](data)
@@ -79,7 +92,7 @@ class TypedValues:
         """Return a value as it is to be shown: its bytes, where it is nothing that we know."""
         if data is None or self.codec == "bytes":
             return data
-        for codec in (self.codec, *_DECODERS):
+        for codec in (self.codec,) if self.is_certain else (self.codec, *_DECODERS):
             if (value := _DECODERS[codec](data)) is not _NONE:
                 return value
         return data

@@ -54,6 +54,21 @@ class Codec(Protocol[V]):
         ...
 
 
+@attrs.frozen
+class PreEncoded:
+    """A codec for bytes that the codec `name` has already encoded."""
+
+    name: str
+
+    def encode(self, value: bytes, /) -> bytes:
+        """Return the bytes unchanged."""
+        return _same_bytes(value)
+
+    def decode(self, data: bytes, /) -> bytes:
+        """Return the bytes unchanged."""
+        return data
+
+
 SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
@@ -76,7 +91,7 @@ class Undecodable:
     """A placeholder for a value that cannot be decoded, in a listing or event.
 
     It keeps one bad value from hiding the others. Accessing an attribute of the expected type
-    raises an `AttributeError` that explains the problem.
+    raises an `AttributeError` that explains the problem, and a truth test raises `DecodeError`.
     """
 
     key: str
@@ -85,6 +100,9 @@ class Undecodable:
     """The stored bytes."""
     error: str
     """The codec's error message."""
+
+    def __bool__(self) -> NoReturn:
+        raise DecodeError(self.error)
 
     def __getattr__(self, name: str) -> NoReturn:
         # Not self.error: a copy in the making has none yet, and would come back to here.

@@ -1,0 +1,75 @@
+"""The codec record: the name of the codec that wrote a resource's values.
+
+Pure: no I/O, no clock, no randomness. Servers store the name and never decode a value. See
+docs/internals/client.md for the protocol.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from folkmoot.core.errors import BadCommand
+
+CODEC_LEVEL = 3
+"""The feature level that adds the record."""
+CODEC_KEY = "folkmoot.codec"
+"""The configuration key of a claim, the kind of the change event, and the flag in WELCOME."""
+DEFAULT_CODEC = "msgpack"
+BUILT_IN_CODECS = (DEFAULT_CODEC, "json", "bytes")
+CUSTOM_CODEC = "custom"
+"""The record of any other codec. It names no code, so no client can be led to run any."""
+TYPES_WITH_CODEC = frozenset(
+    {
+        "election",
+        "group",
+        "list",
+        "map",
+        "multi_map",
+        "queue",
+        "sorted_map",
+        "topic",
+        "tree",
+        "value",
+    }
+)
+_NAME = re.compile(r"[a-z0-9_.-]{0,32}")
+
+
+class CodecClaim(NamedTuple):
+    """What a command by name says about its codec. The default only requests the record."""
+
+    codec: str = ""
+    """The name to record if the resource has neither a record nor values."""
+    follows: bool = False
+    """Whether to reject the command if the record calls for a different codec."""
+    resource_id: int = 0
+    """The resource that the name must still refer to, or 0 for any."""
+
+
+def followed(record: str) -> str:
+    """Return the codec that a client uses if it was not given one."""
+    return record if record in BUILT_IN_CODECS else DEFAULT_CODEC
+
+
+def check_codec_name(name: str) -> None:
+    """Raise BadCommand unless the name can be recorded. Later releases may add names."""
+    if not _NAME.fullmatch(name):
+        raise BadCommand(f"codec name {name[:40]!r} is invalid: use a name such as 'json'")
+
+
+def claim_in(config: Mapping[str, object]) -> CodecClaim:
+    """Return the claim in a configuration that has one. Raises BadCommand if it is malformed."""
+    fields = config[CODEC_KEY]
+    if fields is None:
+        return CodecClaim()
+    if type(fields) is not list or tuple(map(type, fields)) != (str, bool, int):
+        raise BadCommand(f"{CODEC_KEY} must be nil or [codec, follows, resource id]")
+    check_codec_name(fields[0])
+    return CodecClaim(*fields)
+
+
+def without_claim(config: Mapping[str, object]) -> dict[str, object]:
+    """Return the machine's own settings."""
+    return {key: config[key] for key in config if key != CODEC_KEY}
