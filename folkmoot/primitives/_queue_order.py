@@ -37,6 +37,8 @@ class Item:
     older: Item | None = None
     younger: Item | None = None
     """Those next to it with the same key."""
+    due: int = 0
+    """The log time at which its delay ends, while it is delayed."""
 
     def rank(self) -> Rank:
         """Return its place among those that are ready, the least first."""

@@ -64,6 +64,11 @@ class Waiters(WaitList[RangeWaiter]):
         self._low, self._high = low, high
         self._arrange()
 
+    def set_bounds(self, low: int, high: int) -> None:
+        """Reindex the waiters for new bounds of the number."""
+        self._low, self._high = low, high
+        self._arrange()
+
     def snapshot(self) -> list[object]:
         """Return the fields of each request, in order."""
         return list(map(_fields, self.all.values()))

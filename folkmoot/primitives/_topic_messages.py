@@ -5,13 +5,24 @@ Pure: no I/O, no clock, no randomness. What to keep is the topic's to say.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 
 PAGE_BYTES_MAX = 256 << 10
 """Bytes of messages in one page (at least one message comes in any case)."""
 
 Message = tuple[int, int, bytes]
 """revision, log time (ms), what was published."""
+
+
+def _page(messages: list[Message]) -> list[Message]:
+    page: list[Message] = []
+    size_bytes = 0
+    for message in messages:
+        size_bytes += len(message[2])
+        if page and size_bytes > PAGE_BYTES_MAX:
+            break
+        page.append(message)
+    return page
 
 
 class Retained:
@@ -57,14 +68,14 @@ class Retained:
     def after(self, revision: int, limit: int) -> list[Message]:
         """Return the oldest messages above a revision, as many as one page takes."""
         first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
-        page: list[Message] = []
-        size_bytes = 0
-        for message in self._messages[first : first + limit]:
-            size_bytes += len(message[2])
-            if page and size_bytes > PAGE_BYTES_MAX:
-                break
-            page.append(message)
-        return page
+        return _page(self._messages[first : first + limit])
+
+    def before(self, revision: int | None, limit: int) -> tuple[list[Message], bool]:
+        """Return one page below a revision, newest first, and whether older messages exist."""
+        bound = self.head + 1 if revision is None else revision
+        end = bisect_left(self._messages, bound, lo=self._start, key=lambda m: m[0])
+        page = _page(self._messages[max(self._start, end - limit) : end][::-1])
+        return page, end - len(page) > self._start
 
     def snapshot(self) -> list[object]:
         return [self.head, self.floor, [list(message) for message in self._messages[self._start :]]]

@@ -13,7 +13,7 @@ The machine behind it is in `counter_machine.py`.
 
 from __future__ import annotations
 
-from typing import Unpack
+from typing import Any, Unpack
 
 import attrs
 
@@ -21,9 +21,10 @@ from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._waiting import Waiting
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
-from folkmoot.primitives.counter_machine import CounterMachine
+from folkmoot.primitives.counter_machine import INT_MAX, INT_MIN, CounterMachine
 
 __all__ = [
     "Counted",
@@ -214,8 +215,9 @@ class Counter(Waiting):
         """
         if at_least is None and at_most is None:
             raise UsageError(f"{self!r}: wait_for() needs at_least= or at_most=")
-        low = None if at_least is None else integer(at_least, "at_least")
-        high = None if at_most is None else integer(at_most, "at_most")
+        # The machine would replace None with the current bound, which configure() can widen.
+        low = INT_MIN if at_least is None else integer(at_least, "at_least")
+        high = INT_MAX if at_most is None else integer(at_most, "at_most")
         wanted = f"at_least={at_least}, at_most={at_most}"
         found = await self._wait(
             *(CounterMachine.wait_for, low, high), timeout=timeout, wanted=wanted, again=(low, high)
@@ -237,6 +239,32 @@ class Counter(Waiting):
         changes = {"changed": lambda payload, revision: Counted(payload[0], payload[1], revision)}
         return self._watch(CounterMachine.get, changes, initial=initial, buffer=buffer)
 
+    async def configure(
+        self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None
+    ) -> None:
+        """Change the bounds for all clients, until the counter is deleted.
+
+        The value is kept. Waiters continue, even if the new bounds exclude their range.
+
+        Args:
+            bounds: The lowest and highest value. `None` removes one bound, or both.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            OutOfBounds: The current value is outside the new bounds. Nothing changes.
+        """
+        changes = {"low": None, "high": None, **self.configuration(bounds)}
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `bounds`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        return {"bounds": (config.get("low"), config.get("high"))}
+
     async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
         """Return the counter's value, bounds, waiters and watchers.
 
@@ -250,7 +278,13 @@ class Counter(Waiting):
             high=found["high"],
             waiting=found["waiting"],
             waiters=tuple(
-                (session, name, low, high, since / 1000)
+                (
+                    session,
+                    name,
+                    None if low == INT_MIN else low,
+                    None if high == INT_MAX else high,
+                    since / 1000,
+                )
                 for session, name, low, high, since in found["waiters"]
             ),
             watchers=found["watchers"],

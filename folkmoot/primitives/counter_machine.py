@@ -22,6 +22,7 @@ from folkmoot.core.errors import ConfigError, OutOfBounds
 from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
 from folkmoot.core.state.signature import Between, Request
 from folkmoot.primitives._range_waiters import RangeWaiter, Waiters
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives._waiting_machine import LISTED_MAX, WaitingMachine
 
 INT_MIN = -(1 << 63)
@@ -43,7 +44,7 @@ class CounterState(TypedDict):
     """Of the first: session, client's name."""
 
 
-class CounterMachine(WaitingMachine):
+class CounterMachine(WaitingMachine, ConfigurableMachine):
     """One integer within bounds, and who waits for it to lie in which range.
 
     - low <= value <= high, always.
@@ -129,8 +130,8 @@ class CounterMachine(WaitingMachine):
                 (
                     waiter.session,
                     name(waiter.session),
-                    None if waiter.at_least == self._low else waiter.at_least,
-                    None if waiter.at_most == self._high else waiter.at_most,
+                    None if waiter.at_least in (self._low, INT_MIN) else waiter.at_least,
+                    None if waiter.at_most in (self._high, INT_MAX) else waiter.at_most,
                     context.time - waiter.since,
                 )
                 for waiter in waiters
@@ -139,8 +140,33 @@ class CounterMachine(WaitingMachine):
             "watched_by": [(one, name(one)) for one in watchers[:LISTED_MAX]],
         }
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        bounds = ("low", self._low, INT_MIN), ("high", self._high, INT_MAX)
+        return {name: bound for name, bound, default in bounds if bound != default}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._low, self._high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        self._waits.set_bounds(self._low, self._high)
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Set bounds that include the value. Waiters keep their ranges."""
+        config = self.folkmoot_validate(CounterMachine, changes)
+        low, high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        if not low <= self._value <= high:
+            raise OutOfBounds(
+                f"the value {self._value} is outside the new bounds {low} to {high}: "
+                "change the value first, or choose bounds that include it",
+                self._value,
+            )
+        context.accept()
+        context.worked(len(self._waits))
+        self.folkmoot_load_config(config)
+
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
-        """Copy the value."""
+        """Copy the value and its bounds."""
+        empty._low, empty._high = self._low, self._high
         empty._value = self._value
         return all(name in ("add", "set", "compare_and_set") for name, _ in commands)
 
@@ -151,7 +177,17 @@ class CounterMachine(WaitingMachine):
 
     def is_empty(self) -> bool:
         """Say whether the counter has its first value, and nobody waits."""
+        if self.folkmoot_is_configured:
+            return False
         return self._value == self._initial and not self._waits
+
+    def snapshot(self) -> Any:
+        """Return the state, including configured settings."""
+        return self.folkmoot_wrap(super().snapshot())
+
+    def restore(self, data: Any) -> None:
+        """Load a snapshot."""
+        super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
         """Return the value, and the waiters in their order."""

@@ -29,6 +29,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._guarded_grant import Grant, Guarded
 from folkmoot.primitives._held import Entered, Party, claim_options, held_words
 from folkmoot.primitives._options import ReadOptions
+from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
 from folkmoot.primitives.lock_machine import LockMachine, LockState
 
@@ -236,6 +237,27 @@ class Lock(Entered):
         """
         found, _ = await self._read(LockMachine.peek, **options)
         return found
+
+    async def configure(self, *, lock_delay: Duration, timeout: Duration | None = None) -> None:
+        """Change the lock delay for all clients, until the lock is deleted.
+
+        Holders, waiters and a delay that is already running are not affected.
+
+        Args:
+            lock_delay: Seconds between the loss of a holder and the next grant.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(lock_delay)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `lock_delay`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        return {"lock_delay": config["lock_delay_ms"] / 1000}
 
     async def describe(self, **options: Unpack[ReadOptions]) -> LockDescription:
         """Return the current holder and waiters.

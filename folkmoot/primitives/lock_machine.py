@@ -18,6 +18,7 @@ from folkmoot.core.state.machine import Context, QueryContext, command, frees, o
 from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives._grant_queue import Claim
 from folkmoot.primitives._held_machine import HeldMachine, HeldState, Label
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 
 LOCK_DELAY_MAX_MS = 24 * 3600 * 1000
 _DELAY = "delay"
@@ -30,7 +31,7 @@ class LockState(HeldState):
     delayed_until: int | None
 
 
-class LockMachine(HeldMachine):
+class LockMachine(HeldMachine, ConfigurableMachine):
     """The replicated state of one lock.
 
     - While the delay after a lost holder runs, the size is 0, so that nobody is granted it.
@@ -108,9 +109,33 @@ class LockMachine(HeldMachine):
         else:
             super().on_deadline(context, key)
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"lock_delay_ms": self._delay_ms}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._delay_ms = config["lock_delay_ms"]
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Set the delay for future losses. A running delay keeps its end."""
+        config = self.folkmoot_validate(LockMachine, changes)
+        context.accept()
+        self.folkmoot_load_config(config)
+
     def is_empty(self) -> bool:
         """Say whether nobody holds or waits, and no delay runs."""
+        if self.folkmoot_is_configured:
+            return False
         return self._delayed_until is None and super().is_empty()
+
+    def snapshot(self) -> Any:
+        """Return the state, including configured settings."""
+        return self.folkmoot_wrap(super().snapshot())
+
+    def restore(self, data: Any) -> None:
+        """Load a snapshot."""
+        super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
         """Return the delay as well."""

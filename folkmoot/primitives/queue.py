@@ -48,8 +48,9 @@ from folkmoot.primitives._guarded_grant import (
 )
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
+from folkmoot.primitives._settings import read_settings, requires_upgrade, write_settings
 from folkmoot.primitives._values import Codec, CodecName, Values
-from folkmoot.primitives.queue_machine import NEXT_MAX, QueueMachine, Told
+from folkmoot.primitives.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -68,7 +69,7 @@ REASON_BYTES = 200
 
 @attrs.frozen
 class QueueItem(Generic[V]):
-    """A waiting or dead-lettered queue item."""
+    """A waiting, delayed or dead-lettered queue item."""
 
     id: int
     value: V
@@ -76,6 +77,8 @@ class QueueItem(Generic[V]):
     """Number of deliveries so far."""
     reason: str
     """For a dead-lettered item, the reason for its last failure."""
+    delay: float = attrs.field(default=0.0, kw_only=True, eq=False)
+    """For a delayed item, the seconds of log time until it is ready."""
 
 
 @attrs.frozen
@@ -92,7 +95,7 @@ class QueueDescription:
     delivered_to: tuple[tuple[int, str, int], ...]
     """`(session, client name, item ID)` for the first items in progress."""
     size_max: int
-    """The current size limit. See `Queue.limit()`."""
+    """The current size limit. See `Queue.configure()`."""
     attempts_max: int
     """The current limit on deliveries per item."""
 
@@ -405,10 +408,37 @@ class Queue(Proxy, Generic[V]):
         Returns:
             The items in delivery order. Large values can shorten the list, but not to zero.
         """
-        if integer(count, "count", 1) > NEXT_MAX:
+        count = integer(count, "count", 1)
+        if count > NEXT_MAX:
             raise UsageError(f"next(count={count}): the maximum is {NEXT_MAX}")
         found, _ = await self._read(QueueMachine.next, count, **options)
         return [self._item(told) for told in found]
+
+    async def delayed(
+        self, count: int | None = None, **options: Unpack[ReadOptions]
+    ) -> list[QueueItem[V]]:
+        """Return the items that wait for a delay or a retry, soonest first.
+
+        A long list is read in pages, so it is not an atomic snapshot.
+
+        Args:
+            count: Maximum number of items. `None` means all.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        wanted = SIZE_MAX if count is None else min(integer(count, "count", 1), SIZE_MAX)
+        found: dict[int, QueueItem[V]] = {}
+        due = last = 0
+        while missing := wanted - len(found):
+            with requires_upgrade("delayed()"):
+                answer, _ = await self._read(QueueMachine.delayed, due, last, missing, **options)
+            now, page = answer
+            if not page:
+                break
+            for due, row in page:
+                last = row[0]
+                found.pop(last, None)  # it may have been delayed again since an earlier page
+                found[last] = attrs.evolve(self._item(row), delay=max(0, due - now) / 1000)
+        return list(found.values())
 
     async def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
         """Return all dead-lettered items.
@@ -466,7 +496,7 @@ class Queue(Proxy, Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the queue's limits for all clients.
+        """Change the limits like `configure()`, including on servers that lack that method.
 
         Args:
             size: Maximum number of items. `None` keeps the current limit.
@@ -477,6 +507,34 @@ class Queue(Proxy, Generic[V]):
         await self._write(
             QueueMachine.limit, config.get("size"), config.get("attempts"), timeout=timeout
         )
+
+    async def configure(
+        self,
+        *,
+        size: int | None = None,
+        attempts: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the limits for all clients, until the queue is deleted.
+
+        Existing items stay, even beyond the new size. An item that has used up the new number of
+        attempts is dead-lettered at its next failure. Omitted settings stay as they are.
+
+        Args:
+            size: Maximum number of items.
+            attempts: Maximum deliveries per item, or 0 for no limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(size, attempts)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await read_settings(self._read, options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
         """Return the queue's item counts, workers and limits.

@@ -15,6 +15,7 @@ with the same key, only the oldest is ready.
                limit(size, attempts)
     queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
                dead(after, limit) -> [[id, value, attempts, reason], ...]
+               delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
     events     to who waited, as `_grant_queue.py` has it: grant [request, token, DELIVERY]
                DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
                then asked for by value(token): many of them at once would end the session
@@ -33,10 +34,10 @@ from operator import attrgetter
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
+from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
-    Machine,
     QueryContext,
     RestoreContext,
     Retention,
@@ -49,6 +50,7 @@ from folkmoot.core.state.machine import (
 from folkmoot.core.state.signature import Between, Key, Milliseconds, Request, Size, Value
 from folkmoot.primitives._grant_queue import Tokens
 from folkmoot.primitives._queue_order import Item, QueueOrder
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives._waiting_machine import WaitList
 
 SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
@@ -91,7 +93,7 @@ class QueueState(TypedDict):
     attempts_max: int
 
 
-class QueueMachine(Machine):
+class QueueMachine(ConfigurableMachine):
     """Items by their ids, and what has become of each.
 
     - Nobody waits while an item is ready, unless DELIVERED_MAX are worked on.
@@ -122,6 +124,8 @@ class QueueMachine(Machine):
         self._size_bytes = 0
         self._order = QueueOrder()
         self._delayed = 0
+        self._due: SortedKeys[tuple[int, int]] = SortedKeys()
+        """The due time and ID of each delayed item."""
         self._tried: dict[int, int] = {}
         """How often an item was delivered, where that is not what its entry says."""
         self._dead: dict[int, str] = {}
@@ -308,6 +312,15 @@ class QueueMachine(Machine):
         """Return what is delivered next, in order, as far as a page goes."""
         return self._told(self._order.ready(), count)
 
+    @query
+    def delayed(
+        self, context: QueryContext, due: int, after: int, limit: int
+    ) -> tuple[int, list[tuple[int, Told]]]:
+        """Return the log time, and a page of (due time, item) that follows `(due, after)`."""
+        ids = (item for _, item in self._due.walk((due, after + 1)))
+        page = self._told(ids, min(limit, NEXT_MAX))
+        return context.time, [(self._items[one[0]].due, one) for one in page]
+
     def _told(self, items: Iterable[int], limit: int) -> list[Told]:
         found: list[Told] = []
         size_bytes = 0
@@ -319,12 +332,25 @@ class QueueMachine(Machine):
             found.append((one, item.value, item.tries, self._dead.get(one, "")))
         return found
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"size": self._size, "attempts": self._attempts}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._size, self._attempts = config["size"], config["attempts"]
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Set the limits for future puts and failures. Existing items stay."""
+        config = self.folkmoot_validate(QueueMachine, changes)
+        context.accept()
+        self.folkmoot_load_config(config)
+
     def on_deadline(self, context: Context, key: str) -> None:
         """An item's delay is over."""
         item = self._items[int(key)]
         context.supersede(item.returned or item.entry, 1)
-        item.is_delayed = False
-        self._delayed -= 1
+        self._end_delay(item)
         self._order.free(item)
         self._serve(context)
 
@@ -386,6 +412,8 @@ class QueueMachine(Machine):
 
     def idle(self) -> bool:
         """Return whether the queue has no items, no waiters and no limits set by `limit`."""
+        if self.folkmoot_is_configured:
+            return False
         has_changed = self._limits != (self._size, self._attempts)
         return not (self._items or self._waits or has_changed or self._is_pinned)
 
@@ -398,7 +426,7 @@ class QueueMachine(Machine):
 
     def remainder(self) -> Any:
         """Return what has become of the items, who waits, and the last token."""
-        return [
+        state = [
             self._tokens.last,
             [[token, *found] for token, found in self._delivered.items()],
             sorted(self._tried.items()),
@@ -407,10 +435,13 @@ class QueueMachine(Machine):
             [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
             *sorted(self._unheard),
         ]
+        return self.folkmoot_wrap(state)
 
     def restore_remainder(self, data: Any) -> None:
         """Take what `remainder` gave."""
-        self._tokens.last, delivered, tried, dead, waits, limits, *unheard = data
+        self._tokens.last, delivered, tried, dead, waits, limits, *unheard = self.folkmoot_unwrap(
+            data
+        )
         self._unheard = set(unheard)
         self._size, self._attempts, *pinned = limits
         self._is_pinned = bool(pinned)
@@ -446,9 +477,7 @@ class QueueMachine(Machine):
             return
         self._order.enter(item)
         if 1 in ordinals:
-            item.is_delayed = True
-            self._delayed += 1
-            context.set_deadline(str(item.id), context.time + delay_ms)
+            self._start_delay(context, item, delay_ms)
         elif item.id not in self._absent:
             self._order.free(item)
 
@@ -458,12 +487,21 @@ class QueueMachine(Machine):
         """Let this entry own an item or its return, and offer it at once or later."""
         if delay_ms:
             context.retain(2)
-            item.is_delayed = True
-            self._delayed += 1
-            context.set_deadline(str(item.id), context.time + delay_ms)
+            self._start_delay(context, item, delay_ms)
         else:
             context.retain()
             self._order.free(item)
+
+    def _start_delay(self, context: Context | RestoreContext, item: Item, delay_ms: int) -> None:
+        item.is_delayed, item.due = True, context.time + delay_ms
+        self._delayed += 1
+        self._due.add((item.due, item.id))
+        context.set_deadline(str(item.id), item.due)
+
+    def _end_delay(self, item: Item) -> None:
+        self._due.remove((item.due, item.id))
+        self._delayed -= 1
+        item.is_delayed, item.due = False, 0
 
     def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
         """Let this entry own that an item was taken back, in the place of the one before."""
@@ -539,7 +577,7 @@ class QueueMachine(Machine):
     def _remove(self, context: Context, item: Item) -> None:
         """Forget an item that nobody works on."""
         if item.is_delayed:
-            self._delayed -= 1
+            self._end_delay(item)
             context.clear_deadline(str(item.id))
             context.supersede(item.returned or item.entry, 1)
         elif item.is_free:

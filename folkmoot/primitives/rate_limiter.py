@@ -28,7 +28,8 @@ from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
-from folkmoot.primitives.rate_limiter_machine import RateLimiterMachine
+from folkmoot.primitives._settings import read_settings, write_settings
+from folkmoot.primitives.rate_limiter_machine import COUNT_MAX, RateLimiterMachine
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -146,7 +147,7 @@ class RateLimiter(Proxy):
         most_ms = None if timeout is None else round(seconds(timeout) * 1000)
         if most_ms == 0:
             timeout = self._client.config.connect_timeout_s  # it does ask the cluster
-        tolerance_s = max(LATENESS_S, integer(count, "count", 1) * self._interval_s())
+        count, leniency = integer(count, "count", 1), 1
         while True:
             call = _Acquiring(self._resource, count, most_ms)
             self._client.issue(call)
@@ -155,13 +156,14 @@ class RateLimiter(Proxy):
                 answer = await call.wait()
                 if type(answer) is int:
                     return answer / 1000
-                if await self._sleep(answer[0] / 1000) <= tolerance_s:
+                accrual_s = answer[2] / 1000 if answer[2:] else count * self._interval_s()
+                if await self._sleep(answer[0] / 1000) <= leniency * max(LATENESS_S, accrual_s):
                     return 0.0
             except get_cancelled_exc_class():
                 call.leave()
                 raise
             call.leave()
-            tolerance_s *= 2  # an event loop that always lags must not starve its waiters
+            leniency *= 2  # an event loop that always lags must not starve its waiters
             if (remaining_s := deadline.seconds()) is not None:
                 most_ms, timeout = round(remaining_s * 1000), max(remaining_s, LAST_ANSWER_S)
 
@@ -179,6 +181,43 @@ class RateLimiter(Proxy):
         due = now() + wait_s
         await self._client.sleep(wait_s)
         return now() - due
+
+    async def configure(
+        self,
+        *,
+        rate: int | None = None,
+        per: Duration | None = None,
+        burst: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the rate for all clients, until the limiter is deleted.
+
+        Waiters keep their reserved times. Used and reserved permits are replenished at the new
+        rate. Omitted settings stay as they are.
+
+        Args:
+            rate: Number of permits per period.
+            per: The period in seconds, at least 0.001.
+            burst: Maximum number of permits available at once. If omitted, a burst that equals
+                the old rate becomes the new rate.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        # The most permissive values stand in for omitted ones; the server checks the combination.
+        valid = self.configuration(
+            COUNT_MAX if rate is None else rate, 0.001 if per is None else per, burst
+        )
+        given = {"rate": rate, "per_ms": per, "burst": burst}
+        changes = {name: valid[name] for name, value in given.items() if value is not None}
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `rate`, `per` and `burst`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        return {"rate": config["rate"], "per": config["per_ms"] / 1000, "burst": config["burst"]}
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return `{"available": n}`, the number of permits available now.

@@ -9,6 +9,9 @@ one is used per interval; it may lie `burst` intervals ahead. (This is known as 
                                           is the ms alone, which are more than most_ms
                refund(count, place)
     queries    describe()
+
+Once configured, `acquire` appends the ms that its permits take to accrue, because the client's own
+settings may be outdated.
 """
 
 from __future__ import annotations
@@ -17,8 +20,9 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, TypedDict
 
 from folkmoot.core.errors import ConfigError, LimitExceeded
-from folkmoot.core.state.machine import Context, Machine, QueryContext, command, frees, query
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
 from folkmoot.core.state.signature import Between, Milliseconds
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 
 COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
@@ -36,7 +40,7 @@ class RateLimiterState(TypedDict):
     available: int
 
 
-class RateLimiterMachine(Machine):
+class RateLimiterMachine(ConfigurableMachine):
     """When the next permits are free."""
 
     type_name = "rate_limiter"
@@ -64,7 +68,7 @@ class RateLimiterMachine(Machine):
     @command
     def acquire(
         self, context: Context, count: Count, most_ms: Milliseconds | None
-    ) -> tuple[int, int] | int:
+    ) -> tuple[int, int] | tuple[int, int, int] | int:
         """Take permits, which are free in so many milliseconds, unless that is too long."""
         if count > self._burst:
             raise LimitExceeded(f"{count} at once are more than the burst of {self._burst}")
@@ -76,6 +80,8 @@ class RateLimiterMachine(Machine):
         if after - now > LONGEST:
             raise LimitExceeded("as many wait as can pass in years")
         self._set(context, after)
+        if self.folkmoot_is_configured:
+            return wait_ms, after, count * self._per // self._rate // SCALE
         return wait_ms, after
 
     @command
@@ -105,21 +111,44 @@ class RateLimiterMachine(Machine):
         ahead = max(0, self._next - context.time * SCALE)
         return {"available": max(0, self._burst - -(-ahead * self._rate // self._per))}
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"rate": self._rate, "per_ms": self._per // SCALE, "burst": self._burst}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._rate, self._burst = config["rate"], config["burst"]
+        self._per = config["per_ms"] * SCALE
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Change the rate. Permits that are used or reserved are replenished at the new rate."""
+        if self._burst == self._rate:
+            changes = {"burst": None, **changes}  # the default burst follows the rate
+        rate, per = self._rate, self._per
+        config = self.folkmoot_validate(RateLimiterMachine, changes)
+        context.accept()
+        self.folkmoot_load_config(config)
+        now = context.time * SCALE
+        if self._next > now and rate * self._per != per * self._rate:
+            ahead = (self._next - now) * rate * self._per // (per * self._rate)
+            self._returned = {}
+            self._set(context, now + min(ahead, LONGEST))
+
     def on_deadline(self, context: Context, key: str) -> None:
         """All that were given out are used up: it is as new."""
         self._next, self._returned = 0, {}
 
     def idle(self) -> bool:
         """Say whether it is as new."""
-        return not (self._next or self._returned)
+        return not (self._next or self._returned or self.folkmoot_is_configured)
 
     def snapshot(self) -> Any:
         """Return the time, and what was given back."""
-        return [self._next, sorted(self._returned.items())]
+        return self.folkmoot_wrap([self._next, sorted(self._returned.items())])
 
     def restore(self, data: Any) -> None:
         """Take what `snapshot` gave."""
-        self._next, returned = data
+        self._next, returned = self.folkmoot_unwrap(data)
         self._returned = dict(returned)
 
     def _set(self, context: Context, when: int) -> None:

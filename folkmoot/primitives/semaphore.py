@@ -10,7 +10,7 @@ The machine behind it is in `semaphore_machine.py`.
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Unpack
 
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
@@ -18,6 +18,8 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._acquire import Acquisition
 from folkmoot.primitives._guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives._held import Entered, Shared, claim_options, held_words
+from folkmoot.primitives._options import ReadOptions
+from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives.semaphore_machine import SemaphoreMachine
 
 
@@ -173,6 +175,26 @@ class Semaphore(Entered, Shared):
         count = integer(permits, "permits", 1)
         await self._resource.command(SemaphoreMachine.keep, claim.token, count, timeout=timeout)
         claim.part = min(claim.part, count)
+
+    async def configure(self, *, permits: int, timeout: Duration | None = None) -> None:
+        """Change the size for all clients, until the semaphore is deleted.
+
+        Holders and waiters are treated as in `resize()`.
+
+        Args:
+            permits: The new size, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(permits)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `permits`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await read_settings(self._read, options)
 
     async def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
         """Change the total number of permits for all clients.

@@ -16,12 +16,13 @@ from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.state.machine import Context, command, frees, operates
 from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives._held_machine import Label, SharedMachine
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 
 PERMITS_MAX = 1 << 31
 Permits = Annotated[int, Between(1, PERMITS_MAX)]
 
 
-class SemaphoreMachine(SharedMachine):
+class SemaphoreMachine(SharedMachine, ConfigurableMachine):
     """So many permits; after `resize` more may be held than there are."""
 
     type_name = "semaphore"
@@ -84,9 +85,31 @@ class SemaphoreMachine(SharedMachine):
             self.grant_next(context)
         return before
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"permits": self._grants.size}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._grants.size = config["permits"]
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Resize the semaphore."""
+        self.resize(context, self.folkmoot_validate(SemaphoreMachine, changes)["permits"])
+
     def is_empty(self) -> bool:
         """Say whether nobody holds or waits, and nobody has said how many permits there are."""
+        if self.folkmoot_is_configured:
+            return False
         return not self._is_pinned and self._grants.size == self._permits and super().is_empty()
+
+    def snapshot(self) -> Any:
+        """Return the state, including configured settings."""
+        return self.folkmoot_wrap(super().snapshot())
+
+    def restore(self, data: Any) -> None:
+        """Load a snapshot."""
+        super().restore(self.folkmoot_unwrap(data))
 
     def state(self) -> Any:
         """Return who holds and waits, in the form of version 1 unless it is pinned."""

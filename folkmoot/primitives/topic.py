@@ -19,7 +19,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Generic, Self, TypedDict, TypeVar, Unpack
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypedDict, TypeVar, Unpack
 
 import anyio
 import attrs
@@ -47,6 +48,7 @@ from folkmoot.primitives._acquire import Acquisition, reentry_error
 from folkmoot.primitives._claim import Claim, ClaimKind
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
+from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._subscription import BUFFER_MESSAGES, Gap, Subscription
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import Asking, Resync
@@ -233,7 +235,7 @@ class Topic(Proxy, Generic[V]):
         Raises:
             UsageError: `name` is empty or not a string.
         """
-        if type(name) is not str or not name:
+        if not isinstance(name, str) or not name:
             raise UsageError(f"{self!r}: a cursor needs a name, not {name!r}")
         reader = Subscription(self._resource, self._make, 0, buffer)
         return Consumer(self._resource, name, since, reader, auto_ack)
@@ -260,6 +262,39 @@ class Topic(Proxy, Generic[V]):
         """
         found, _ = await self._read(TopicMachine.subscribers, **options)
         return tuple((session, client) for session, client in found)
+
+    async def configure(
+        self,
+        *,
+        count: int | None = None,
+        bytes: int | None = None,  # noqa: A002
+        age: Duration | EllipsisType | None = ...,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the retention for all clients, until the topic is deleted.
+
+        Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
+        messages against `count`, as usual. Omitted settings stay as they are.
+
+        Args:
+            count: Number of recent messages to retain.
+            bytes: Maximum total size of the retained messages.
+            age: Maximum age in seconds. `None` removes the age limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        config = self.configuration(count=count, bytes=bytes, age=None if age is ... else age)
+        changes = {**config, "age_ms": None} if age is None else config
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `count`, `bytes` and `age`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        age = config["age_ms"] / 1000 if "age_ms" in config else None
+        return {"count": config["count"], "bytes": config["bytes"], "age": age}
 
     async def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
         """Return the topic's retention, subscriber count and cursor positions.

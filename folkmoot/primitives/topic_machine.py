@@ -18,7 +18,8 @@ client consumes, until it is deleted.
                resume(cursor, request)    the same for a cursor that exists, also without room
                acknowledge(cursor, token, revision)    withdraw(cursor, request)
                delete_cursor(cursor)
-    queries    read(after, limit)    has_cursor(cursor)    subscribers()    describe()
+    queries    read(after, limit)    tail(before, limit)    has_cursor(cursor)
+               subscribers()    describe()
     events     message [revision, time, message], to each session that subscribed, its own included;
                to a consumer, as `_grant_queue.py` says; a grant's note is the acknowledged revision
 
@@ -49,6 +50,7 @@ from folkmoot.core.state.machine import (
 from folkmoot.core.state.signature import Between, Index, Request, Size, Value
 from folkmoot.primitives._cursors import Cursor, Cursors
 from folkmoot.primitives._grant_queue import CLAIM_BYTES, Claim, GrantQueue, Tokens, Waiting
+from folkmoot.primitives._settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives._subscriptions import SubscribedMachine
 from folkmoot.primitives._topic_messages import Message, Retained
 
@@ -98,7 +100,7 @@ class TopicState(TypedDict):
     cursor_count: int
 
 
-class TopicMachine(SubscribedMachine):
+class TopicMachine(SubscribedMachine, ConfigurableMachine):
     """The replicated state of one topic.
 
     - After every entry the retained messages keep to the configured bytes. There are more than
@@ -106,6 +108,8 @@ class TopicMachine(SubscribedMachine):
       then.
     - Where an age is set, the deadline is that of the oldest retained message, and there is none
       without one.
+    - The exception to both is `_is_trimming`: after retention shrinks, the excess is dropped in
+      steps of AGED_MAX, and the deadline stays overdue until the last step.
     """
 
     type_name = "topic"
@@ -124,6 +128,7 @@ class TopicMachine(SubscribedMachine):
         self._limits = Limits(**config)
         self._held_max = max(HELD_MAX - self._limits.count, 0)
         self._messages = Retained()
+        self._is_trimming = False
         self._tokens, self._waiting = Tokens(), Waiting()
         self._cursors = Cursors()
         self._claimed: dict[int, dict[int, Cursor]] = {}
@@ -238,6 +243,13 @@ class TopicMachine(SubscribedMachine):
         return messages.floor, messages.head, messages.after(after, limit)
 
     @query
+    def tail(
+        self, context: QueryContext, before: int | None, limit: int
+    ) -> tuple[list[Message], bool]:
+        """Return the newest messages below a revision, newest first, and whether there are more."""
+        return self._messages.before(before, max(1, min(limit, PAGE_MESSAGES_MAX)))
+
+    @query
     @needs("consume")
     def has_cursor(self, context: QueryContext, cursor: str) -> bool:
         """Say whether there is a cursor of that name."""
@@ -268,8 +280,27 @@ class TopicMachine(SubscribedMachine):
             "cursor_count": len(self._cursors),
         }
 
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return attrs.asdict(self._limits, filter=lambda _, value: value is not None)
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._limits = Limits(**config)
+        self._held_max = max(HELD_MAX - self._limits.count, 0)
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Change the retention, and start dropping the messages beyond it."""
+        config = self.folkmoot_validate(TopicMachine, changes)
+        context.accept()
+        self.folkmoot_load_config(config)
+        self._trim(context)
+
     def on_deadline(self, context: Context, key: str) -> None:
-        """Drop what is older than the retention's age."""
+        """Drop what is older than the retention's age, or continue trimming."""
+        if self._is_trimming:
+            self._trim(context)
+            return
         age_ms, messages = self._limits.age_ms, self._messages
         assert age_ms is not None, f"deadline {key!r} without an age"
         for _ in range(AGED_MAX):
@@ -323,23 +354,27 @@ class TopicMachine(SubscribedMachine):
 
     def idle(self) -> bool:
         """Say whether nothing was ever published, and there is no subscription or cursor."""
+        if self.folkmoot_is_configured:
+            return False
         return not (self._messages.head or self._subscriptions or self._cursors)
 
     def snapshot(self) -> list[object]:
         """Return the remainder, messages and subscriptions."""
         return [self.remainder(), self._messages.snapshot(), self._subscriptions.snapshot()]
 
-    def remainder(self) -> list[object]:
+    def remainder(self) -> Any:
         """Return head, floor, the last token, and the cursors in order of creation."""
         cursors = [
             [name, cursor.acknowledged, cursor.grants.snapshot()]
             for name, cursor in self._cursors.items()
         ]
-        return [self._messages.head, self._messages.floor, self._tokens.last, cursors]
+        state = [self._messages.head, self._messages.floor, self._tokens.last, cursors]
+        return self.folkmoot_wrap([*state, True] if self._is_trimming else state)
 
-    def restore_remainder(self, data: list[Any]) -> None:
+    def restore_remainder(self, data: Any) -> None:
         """Take what `remainder` gave."""
-        head, floor, last_token, cursors = data
+        head, floor, last_token, cursors, *trimming = self.folkmoot_unwrap(data)
+        self._is_trimming = bool(trimming)
         self._messages.restore(head, floor)
         for name, acknowledged, claims in cursors:
             grants = GrantQueue(self._tokens, self._waiting)
@@ -358,7 +393,7 @@ class TopicMachine(SubscribedMachine):
             self.restore_subscription(context, args)
             return
         self._messages.restore_message((context.index, context.time, args[0]))
-        age_ms = self._limits.age_ms
+        age_ms = 0 if self._is_trimming else self._limits.age_ms
         if age_ms is not None and len(self._messages) == 1:
             context.set_deadline(_AGE, context.time + age_ms)
 
@@ -377,6 +412,15 @@ class TopicMachine(SubscribedMachine):
             if not claimed:
                 del self._claimed[claim.session]
 
+    def _trim(self, context: Context) -> None:
+        """Drop one step of the excess, and set the deadline for whatever comes next."""
+        self._is_trimming = True
+        count = len(self._messages)
+        self._let_go(context)
+        self._is_trimming = bool(self._messages) and count - len(self._messages) == AGED_MAX
+        context.clear_deadline(_AGE)
+        self._set_age(context)
+
     def _let_go(self, context: Context) -> None:
         """Drop what is beyond the count and acknowledged by all, or beyond the other bounds.
 
@@ -392,13 +436,15 @@ class TopicMachine(SubscribedMachine):
                 break  # and all behind it is held, too
             context.supersede(messages.drop_oldest())
             above -= 1
+            if self._is_trimming and count - len(messages) == AGED_MAX:
+                break
         if messages.floor != before:
             context.worked(count - len(messages))
             self._set_age(context)
 
     def _set_age(self, context: Context) -> None:
         """Let the deadline be that of the oldest message, which is another one now."""
-        age_ms, messages = self._limits.age_ms, self._messages
+        age_ms, messages = 0 if self._is_trimming else self._limits.age_ms, self._messages
         if age_ms is None:
             return
         if messages:

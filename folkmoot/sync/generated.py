@@ -747,6 +747,25 @@ class Lock(Entered[_lock.Lock]):
         """
         return self._run(lambda: self._async.peek(**options))
 
+    def configure(self, *, lock_delay: Duration, timeout: Duration | None = None) -> None:
+        """Change the lock delay for all clients, until the lock is deleted.
+
+        Holders, waiters and a delay that is already running are not affected.
+
+        Args:
+            lock_delay: Seconds between the loss of a holder and the next grant.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(lambda: self._async.configure(lock_delay=lock_delay, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `lock_delay`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
+
     def describe(self, **options: Unpack[ReadOptions]) -> LockDescription:
         """Return the current holder and waiters.
 
@@ -1128,6 +1147,25 @@ class Semaphore(Entered[_semaphore.Semaphore]):
             NotHeld: The grant has ended.
         """
         self._run(lambda: self._async.keep(counterpart_of(grant), permits, timeout=timeout))
+
+    def configure(self, *, permits: int, timeout: Duration | None = None) -> None:
+        """Change the size for all clients, until the semaphore is deleted.
+
+        Holders and waiters are treated as in `resize()`.
+
+        Args:
+            permits: The new size, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(lambda: self._async.configure(permits=permits, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `permits`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
 
     def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
         """Change the total number of permits for all clients.
@@ -1584,6 +1622,30 @@ class Counter(Proxy[_counter.Counter]):
             events; its snapshot is the current value.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+
+    def configure(
+        self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None
+    ) -> None:
+        """Change the bounds for all clients, until the counter is deleted.
+
+        The value is kept. Waiters continue, even if the new bounds exclude their range.
+
+        Args:
+            bounds: The lowest and highest value. `None` removes one bound, or both.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            OutOfBounds: The current value is outside the new bounds. Nothing changes.
+        """
+        self._run(lambda: self._async.configure(bounds=bounds, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `bounds`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
         """Return the counter's value, bounds, waiters and watchers.
@@ -2465,6 +2527,19 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         """
         return self._run(lambda: self._async.next(count, **options))
 
+    def delayed(
+        self, count: int | None = None, **options: Unpack[ReadOptions]
+    ) -> list[QueueItem[V]]:
+        """Return the items that wait for a delay or a retry, soonest first.
+
+        A long list is read in pages, so it is not an atomic snapshot.
+
+        Args:
+            count: Maximum number of items. `None` means all.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.delayed(count, **options))
+
     def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
         """Return all dead-lettered items.
 
@@ -2511,7 +2586,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the queue's limits for all clients.
+        """Change the limits like `configure()`, including on servers that lack that method.
 
         Args:
             size: Maximum number of items. `None` keeps the current limit.
@@ -2519,6 +2594,33 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             timeout: Seconds to wait for the response. `None` means no limit.
         """
         self._run(lambda: self._async.limit(size=size, attempts=attempts, timeout=timeout))
+
+    def configure(
+        self,
+        *,
+        size: int | None = None,
+        attempts: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the limits for all clients, until the queue is deleted.
+
+        Existing items stay, even beyond the new size. An item that has used up the new number of
+        attempts is dead-lettered at its next failure. Omitted settings stay as they are.
+
+        Args:
+            size: Maximum number of items.
+            attempts: Maximum deliveries per item, or 0 for no limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(lambda: self._async.configure(size=size, attempts=attempts, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
         """Return the queue's item counts, workers and limits.
@@ -2569,6 +2671,36 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
             Unavailable: No server responded within `connect_timeout_s`.
         """
         self._run(lambda: self._async.acquire_nowait(count))
+
+    def configure(
+        self,
+        *,
+        rate: int | None = None,
+        per: Duration | None = None,
+        burst: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the rate for all clients, until the limiter is deleted.
+
+        Waiters keep their reserved times. Used and reserved permits are replenished at the new
+        rate. Omitted settings stay as they are.
+
+        Args:
+            rate: Number of permits per period.
+            per: The period in seconds, at least 0.001.
+            burst: Maximum number of permits available at once. If omitted, a burst that equals
+                the old rate becomes the new rate.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(lambda: self._async.configure(rate=rate, per=per, burst=burst, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `rate`, `per` and `burst`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return `{"available": n}`, the number of permits available now.
@@ -3465,6 +3597,35 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         return self._run(lambda: self._async.subscribers(**options))
+
+    def configure(
+        self,
+        *,
+        count: int | None = None,
+        bytes: int | None = None,
+        age: Duration | EllipsisType | None = ...,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the retention for all clients, until the topic is deleted.
+
+        Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
+        messages against `count`, as usual. Omitted settings stay as they are.
+
+        Args:
+            count: Number of recent messages to retain.
+            bytes: Maximum total size of the retained messages.
+            age: Maximum age in seconds. `None` removes the age limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(lambda: self._async.configure(count=count, bytes=bytes, age=age, timeout=timeout))
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `count`, `bytes` and `age`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
         """Return the topic's retention, subscriber count and cursor positions.

@@ -30,7 +30,9 @@ def test_what_operations_do_is_known() -> None:
         for name in machine.commands
         if machine.folkmoot_actions[name] == "admin"
     }
+    configurable = "counter", "id_generator", "lock", "queue", "rate_limiter", "semaphore", "topic"
     assert operating == {
+        *(f"{kind}.folkmoot_configure" for kind in configurable),
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
         *(
             "id_generator.compare_and_set",

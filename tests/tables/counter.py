@@ -11,6 +11,7 @@ from tests.tables import SUBSCRIBE, Operation, Table
 
 def operations(random: Random, number: int) -> list[Operation]:
     small = random.randrange(-2, 6)
+    settings = {"low": random.choice([None, -3, 0]), "high": random.choice([None, 2, 9])}
     return [
         ("add", [random.randrange(-2, 3)]),
         ("set", [small]),
@@ -19,6 +20,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("wait_for", [random.randrange(1, 5), None, small]),
         *[("wait_for", [random.randrange(1, 5), small, small + random.randrange(3)])] * 2,
         ("withdraw", [random.randrange(1, 5)]),
+        ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -44,6 +46,7 @@ TABLE = Table(
     frees={"withdraw", "unsubscribe"},
     filling=[("wait_for", [1, 5, None]), ("wait_for", [2, 5, 9]), ("wait_for", [3, 7, 7])],
     idle=[
+        ("folkmoot_configure", [{}]),
         *(("add", [0]), ("set", [0]), ("compare_and_set", [3, 4]), ("wait_for", [1, 0, None])),
         *(("wait_for", [1, 9, 5]), ("withdraw", [1])),
     ],

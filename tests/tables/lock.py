@@ -12,6 +12,7 @@ from tests.tables import SUBSCRIBE, Operation, Table
 
 def operations(random: Random, number: int) -> list[Operation]:
     request = random.randrange(1, 5)
+    settings = {"lock_delay_ms": random.choice([0, 3, 7])}
     return [
         ("acquire", [request, random.choice([None, None, 0, 4, 15])]),
         ("acquire", [request, None]),
@@ -21,6 +22,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("release", [number]),
         ("release", [number]),
         ("break_lock", random.choice([[], [number]])),
+        ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -58,6 +60,7 @@ TABLE = Table(
     frees={"folkmoot_add_ttl", "withdraw", "release", "break_lock", "extend", "unsubscribe"},
     filling=[("acquire", [1, 1000])],
     idle=[
+        ("folkmoot_configure", [{}]),
         ("folkmoot_add_ttl", [1, 9]),
         ("acquire", [1, 0]),
         ("extend", [1, 9]),

@@ -15,6 +15,7 @@ from tests.tables import Operation, Table
 def operations(random: Random, number: int) -> list[Operation]:
     request, value = random.randrange(1, 9), random.choice([b"x", b"y", b"long" * 20])
     delay, key = random.choice([0, 0, 3, 9]), random.choice(["", "", "k", "l"])
+    settings = {random.choice(["size", "attempts"]): random.choice([2, 6])}
     return [
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("take", [request])] * 4,
@@ -25,6 +26,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("retry", [number]),
         ("discard_dead", [number]),
         ("discard", random.choice([[], [number], [number]])),
+        ("folkmoot_configure", [settings]),
         ("limit", [random.choice([None, 4, 6]), random.choice([None, 0, 2])]),
     ]
 
@@ -83,6 +85,7 @@ TABLE = Table(
     frees={"take", "ack", "nack", "withdraw", "discard", "discard_dead"},
     filling=[("put", [b"x"])],
     idle=[
+        ("folkmoot_configure", [{}]),
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
         ("discard_dead", [1]),
         ("take", [0]),

@@ -11,7 +11,12 @@ from tests.tables import Operation, Table
 
 def operations(random: Random, number: int) -> list[Operation]:
     count = random.randrange(1, 6)
-    return [("acquire", [count, random.choice([None, 0, 5])]), ("refund", [count, number])]
+    settings = {random.choice(["rate", "per_ms", "burst"]): count}
+    return [
+        ("acquire", [count, random.choice([None, 0, 5])]),
+        ("folkmoot_configure", [settings]),
+        ("refund", [count, number]),
+    ]
 
 
 async def use(cluster: Any, other: Any) -> None:
@@ -32,7 +37,7 @@ TABLE = Table(
     operations=operations,
     frees={"refund"},
     filling=[("acquire", [1, None])],
-    idle=[("acquire", [99, None]), ("refund", [1, 9])],
+    idle=[("folkmoot_configure", [{}]), ("acquire", [99, None]), ("refund", [1, 9])],
     configs=[{"rate": 5, "per_ms": 7}, {"rate": 1, "per_ms": 1000, "burst": 3}],
     use=use,
 )

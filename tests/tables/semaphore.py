@@ -11,6 +11,7 @@ from tests.tables import SUBSCRIBE, Operation, Table
 
 def operations(random: Random, number: int) -> list[Operation]:
     request, permits = random.randrange(1, 5), random.randrange(1, 5)
+    settings = {"permits": permits}
     return [
         ("acquire", [request, random.choice([None, None, 0, 4, 15]), permits]),
         ("acquire", [request, None]),
@@ -21,6 +22,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         ("extend" if number % 2 else "folkmoot_add_ttl", [number, 9]),
         ("withdraw", [request]),
         *[(name, [number]) for name in ("release", "release", "evict")],
+        ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -50,6 +52,7 @@ TABLE = Table(
     frees={"folkmoot_add_ttl", "withdraw", "release", "extend", "evict", "keep", "unsubscribe"},
     filling=[("acquire", [1, 1000])],
     idle=[
+        ("folkmoot_configure", [{}]),
         ("folkmoot_add_ttl", [1, 9]),
         *(("acquire", [1, 0]), ("extend", [1, 9]), ("withdraw", [1]), ("release", [1])),
         *(("evict", [99_999]), ("keep", [1, 1]), ("resize", [1]), ("drain", [1])),

@@ -8,6 +8,7 @@ from tests.tables import SUBSCRIBE, Operation, Table
 
 def operations(random: Random, number: int) -> list[Operation]:
     cursor, request = random.choice(["p", "p", "q"]), random.randrange(1, 4)
+    settings = {random.choice(["count", "bytes", "age_ms"]): random.choice([None, 2, 9])}
     return [
         *[("publish", [b"." * random.randrange(5)])] * 4,
         ("consume", [cursor, request]),
@@ -16,6 +17,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("acknowledge", [cursor, number, number + random.randrange(9)])] * 3,
         ("withdraw", [cursor, request]),
         ("delete_cursor", [cursor]) if random.random() < 0.3 else ("consume", [cursor, request]),
+        ("folkmoot_configure", [settings]),
         *SUBSCRIBE,
     ]
 
@@ -36,6 +38,7 @@ TABLE = Table(
     frees={"unsubscribe", "resume", "acknowledge", "withdraw", "delete_cursor"},
     filling=[("publish", [b""]), ("consume", [str, 1]), ("consume", ["1", 2])],
     idle=[
+        ("folkmoot_configure", [{}]),
         *(("acknowledge", ["1", 1, 1]), ("withdraw", ["1", 1]), ("delete_cursor", ["x"])),
         *(("consume", ["1", 0]), ("resume", ["x", 1]), ("resume", ["1", 9])),
     ],

@@ -435,6 +435,8 @@ class Machine:
     """The defaults of the hooks whose names the class uses for something else."""
     folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
     """How its commands and settings are called: each member that connects is told."""
+    folkmoot_is_configured: bool = False
+    """Whether `folkmoot_config()` has replaced the settings that the resource was created with."""
     has_record: ClassVar[bool] = True
     """Whether something of the state is not owed to entries. Found out by `Registry`."""
 
@@ -491,6 +493,10 @@ class Machine:
             wrong = rule.fault(value)
             if wrong is not None:
                 raise ConfigError(f"{name} of a {self.type_name} {wrong}")
+
+    def folkmoot_config(self) -> dict[str, Any]:
+        """Return the settings in effect, if they can change. Internal to built-in machines."""
+        return {}
 
     @property
     def stored_bytes(self) -> int:
