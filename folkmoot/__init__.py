@@ -94,6 +94,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives._subscription import Gap
     from folkmoot.primitives._values import Codec, DecodeError, Undecodable
     from folkmoot.primitives.barrier import Barrier
+    from folkmoot.primitives.callbacks import Callback
     from folkmoot.primitives.counter import Counted, Counter, Reading
     from folkmoot.primitives.counter_map import CounterMap
     from folkmoot.primitives.double_barrier import DoubleBarrier
@@ -126,6 +127,8 @@ if TYPE_CHECKING:
     from folkmoot.primitives.topic import Delivery, Message, Topic
     from folkmoot.primitives.tree import Tree
     from folkmoot.primitives.value import Value
+    from folkmoot.primitives.view_contents import ViewSnapshot
+    from folkmoot.primitives.views import MapView, SetView, ValueView
     from folkmoot.transaction import Outcome, Transaction
 
     LockGrant = Grant
@@ -139,6 +142,7 @@ __all__ = [
     "Barrier",
     "BarrierBroken",
     "Between",
+    "Callback",
     "Candidate",
     "CandidateJoined",
     "CandidateLeft",
@@ -195,6 +199,7 @@ __all__ = [
     "Lost",
     "Machine",
     "Map",
+    "MapView",
     "Member",
     "Message",
     "MultiMap",
@@ -240,6 +245,7 @@ __all__ = [
     "SessionEnded",
     "SessionExpired",
     "Set",
+    "SetView",
     "Size",
     "SortedMap",
     "StateChange",
@@ -262,6 +268,8 @@ __all__ = [
     "UsageError",
     "Vacant",
     "Value",
+    "ValueView",
+    "ViewSnapshot",
     "WouldBlock",
     "command",
     "frees",
@@ -278,6 +286,7 @@ _HOMES = {
     "Barrier": "folkmoot.primitives.barrier",
     "BarrierBroken": "folkmoot.core.errors",
     "Between": "folkmoot.core.state.signature",
+    "Callback": "folkmoot.primitives.callbacks",
     "Candidate": "folkmoot.primitives.election",
     "CandidateJoined": "folkmoot.primitives.election",
     "CandidateLeft": "folkmoot.primitives.election",
@@ -333,6 +342,7 @@ _HOMES = {
     "Lost": "folkmoot.primitives.lock",
     "Machine": "folkmoot.core.state.machine",
     "Map": "folkmoot.primitives.map",
+    "MapView": "folkmoot.primitives.views",
     "Member": "folkmoot.core.config",
     "Message": "folkmoot.primitives.topic",
     "MultiMap": "folkmoot.primitives.multi_map",
@@ -378,6 +388,7 @@ _HOMES = {
     "SessionEnded": "folkmoot.core.errors",
     "SessionExpired": "folkmoot.core.errors",
     "Set": "folkmoot.primitives.set",
+    "SetView": "folkmoot.primitives.views",
     "Size": "folkmoot.core.state.signature",
     "SortedMap": "folkmoot.primitives.sorted_map",
     "StateChange": "folkmoot.core.client.client",
@@ -401,6 +412,8 @@ _HOMES = {
     "UsageError": "folkmoot.core.errors",
     "Vacant": "folkmoot.primitives.election",
     "Value": "folkmoot.primitives.value",
+    "ValueView": "folkmoot.primitives.views",
+    "ViewSnapshot": "folkmoot.primitives.view_contents",
     "WouldBlock": "folkmoot.core.errors",
     "command": "folkmoot.core.state.machine",
     "frees": "folkmoot.core.state.machine",

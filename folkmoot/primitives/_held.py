@@ -31,6 +31,7 @@ from folkmoot.primitives._held_machine import HeldMachine, HeldState, SharedMach
 from folkmoot.primitives._options import ReadOptions, time_to_live
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -233,7 +234,7 @@ class Held(Proxy):
         )
 
 
-class Shared(Held):
+class Shared(Held, Watchable):
     """Base class of proxies for a `SharedMachine`, which allows several holders."""
 
     async def evict(self, token: int, *, timeout: Duration | None = None) -> bool:

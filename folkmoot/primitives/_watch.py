@@ -60,6 +60,7 @@ from folkmoot.primitives._subscriptions import (
     Filter,
     Subscriptions,
 )
+from folkmoot.primitives.callbacks import Callback
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -70,7 +71,9 @@ C_co = TypeVar("C_co", covariant=True)
 
 BUFFER_EVENTS = 1024
 BUFFER_BYTES = 16 << 20
-"""What a watch holds for a reader that is behind; beyond either it is cut."""
+"""What a watch holds for a reader that is behind; beyond either it is cut. The largest unread write
+counts as one event, because its events arrive before any reader can run.
+"""
 _READING_EVENTS = 65_536
 """Instead of the former while the state is being read: a large map takes a while."""
 _ASK_AGAIN_S = 0.05
@@ -295,6 +298,8 @@ class Watch(Generic[C]):
         self._buffer_max = integer(buffer, "buffer", 1)
         self._room = self._buffer_max
         self._size_bytes = 0
+        self._last_extra = self._most_extra = 0
+        """Events beyond the first of the latest write, and of the largest since it was empty."""
         self._is_cut = False
         self._end: FolkmootError | None = None
         self._is_open = False
@@ -349,6 +354,17 @@ class Watch(Generic[C]):
         self._resource.client.requests.cancel(self._request)
         del self._request  # a reference cycle would keep the resource open
         self._asking.close()
+
+    def on_change(self, function: Callable[[C], object]) -> Callback:
+        """Pass each event to a function, instead of entering and reading this watch.
+
+        Args:
+            function: Called with one event at a time. If it raises, the error is logged.
+
+        Returns:
+            The callback's handle.
+        """
+        return Callback(self._resource.client, self, function)
 
     @property
     def _is_asking(self) -> bool:
@@ -406,8 +422,15 @@ class Watch(Generic[C]):
         if self._is_cut or self._end is not None:
             return
         self._size_bytes += event.size_bytes
+        if not self._buffer:
+            self._last_extra = self._most_extra = 0
+        elif self._buffer[-1].index == event.index:
+            self._last_extra += 1
+            self._most_extra = max(self._most_extra, self._last_extra)
+        else:
+            self._last_extra = 0
         self._buffer.append(event)
-        if len(self._buffer) > self._room or self._size_bytes > BUFFER_BYTES:
+        if len(self._buffer) > self._room + self._most_extra or self._size_bytes > BUFFER_BYTES:
             self.cut()
         self._wake()
 
@@ -482,16 +505,22 @@ class Watch(Generic[C]):
         self._backlog, self._room = None, self._buffer_max
         return cast("C", backlog.present)
 
-    async def _confirm_pages(self) -> None:
+    async def _confirm_pages(self) -> int:
         """Pages make one state only with every event between them. Servers that leave some out say
         "resync", but perhaps some batches later: wait for that, which cuts the watch.
+
+        Returns a revision up to which all events have arrived, unless the watch is cut.
         """
         resource = self._resource
         ask = partial(resource.client.directory.query, Directory.owes_resync, resource.name)
-        while (await ask(consistency=Consistency.SEQUENTIAL, at_least=self.revision))[0]:  # noqa: ASYNC110
+        while True:
+            is_owed, index = await ask(consistency=Consistency.SEQUENTIAL, at_least=self.revision)
+            if not is_owed:
+                break
             await sleep(_ASK_AGAIN_S)
         if self._end is not None:
             raise self._end  # the resync would not come any more
+        return index
 
     def _take_until(self, index: int) -> list[WatchEvent]:
         """Take what happened up to `index` out of the buffer."""
@@ -515,6 +544,56 @@ class Watch(Generic[C]):
         where = "" if self.source.filter == EVERYTHING else f" {kind}={text!r}"
         state = "open" if self._is_open else "closed" if self._number else "not entered"
         return f"<watch of {self._resource.type_name} {self._resource.name!r}{where}: {state}>"
+
+
+class BatchWatch(Watch[C]):
+    """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
+
+    A batch never ends inside a transaction. If `apply` raises, the next read reloads the state.
+    """
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        source: Source[C],
+        apply: Callable[[list[WatchEvent], int], C],
+    ) -> None:
+        super().__init__(resource, source, initial=True, buffer=_READING_EVENTS)
+        self._apply = apply
+        self._must_advance = False
+
+    @property
+    def is_reloading(self) -> bool:
+        """Whether events were missed and the state has not been read again."""
+        return self._is_cut or self._is_reading
+
+    def advance(self) -> None:
+        """Request a batch even if there are no events."""
+        self._must_advance = True
+        self._wake()
+
+    async def __anext__(self) -> C:
+        while self._is_open:
+            if self._end is not None:
+                raise self._end
+            if self._first is not None or self._is_cut:
+                return await super().__anext__()
+            if self._buffer or self._must_advance:
+                with self._asking.until_closed(), suppress(_Cut):
+                    return await self._next_batch()
+            else:
+                self._waiter = Waiter()
+                await self._waiter.wait()
+        raise StopAsyncIteration
+
+    async def _next_batch(self) -> C:
+        self._must_advance = False
+        try:
+            index = await Retry(self._resource.client, NO_DEADLINE).run(self._confirm_pages)
+            return self._apply(self._take_until(index), index)
+        except FolkmootError:
+            self.cut()
+            raise
 
 
 def _size_bytes(payload: object) -> int:

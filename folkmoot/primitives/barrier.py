@@ -20,6 +20,7 @@ from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._waiting import Waiting, Waits
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
 from folkmoot.primitives.barrier_machine import BarrierMachine, BarrierState
+from folkmoot.primitives.callbacks import Watchable
 
 
 @attrs.frozen
@@ -62,7 +63,7 @@ BarrierChange = Gathered | Resync[BarrierDescription]
         "broken": "(await barrier.describe()).is_broken",
     }
 )
-class Barrier(Waiting):
+class Barrier(Waiting, Watchable):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting task is one party.

@@ -21,6 +21,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._waiting import Waiting, Waits
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.double_barrier_machine import DoubleBarrierMachine, DoubleBarrierState
 from folkmoot.transport.backend import caller
 
@@ -75,7 +76,7 @@ DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
 
 
 @instead({"with": "async with barrier:", "await": "await barrier.enter()"})
-class DoubleBarrier(Waiting):
+class DoubleBarrier(Waiting, Watchable):
     """A barrier that makes a fixed number of parties start and finish together.
 
     Create one with `cluster.double_barrier(name, parties=3)` and use `async with barrier`. Each

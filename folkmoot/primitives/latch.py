@@ -18,6 +18,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._waiting import Waiting, Waits
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.latch_machine import LatchMachine, LatchState
 
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ LatchChange = CountedDown | Resync[LatchDescription]
 
 
 @instead({"with": "await latch.wait()", "async with": "await latch.wait()"})
-class Latch(Waiting):
+class Latch(Waiting, Watchable):
     """A countdown latch that releases its waiters when the count reaches 0.
 
     Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and

@@ -17,7 +17,7 @@ So after the last page it is the whole range, at the index of that page.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from itertools import repeat
 from typing import TYPE_CHECKING
 
@@ -74,6 +74,7 @@ async def read_range(
     backlog: WatchBacklog,
     with_values: bool = True,
     limit: int | None = None,
+    on_page: Callable[[list[str], list[bytes]], None] | None = None,
 ) -> Found:
     """Read a range at one index >= `since`, as the module's docstring explains."""
     found, boundary = backlog.progress or (dict[str, bytes](), where.start)
@@ -86,6 +87,8 @@ async def read_range(
             consistency=Consistency.SEQUENTIAL,
             at_least=since,
         )
+        if on_page is not None:
+            on_page(keys, values)
         _fold(found, where, boundary, backlog.take_until(since))
         found.update(zip(keys, values or repeat(b""), strict=False))
         if more:

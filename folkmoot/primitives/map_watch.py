@@ -36,26 +36,26 @@ class MapSource(Generic[V]):
                 "so watch a shorter one, or a single key"
             )
         self.filter = where.filter()
-        self._resource = resource
+        self.resource = resource
         self.where = where
-        self._values = values
+        self.values = values
 
     def change(self, event: WatchEvent) -> MapChange[V]:
         """Return what the reader of a watch gets."""
         if event.kind == "cleared":
             return Resync({}, event.index)
         key, old = event.payload[0], event.payload[-1]
-        was = None if old is None else self._values.decode_among(key, old)
+        was = None if old is None else self.values.decode_among(key, old)
         if event.kind == "set":
-            value = self._values.decode_among(key, event.payload[1])
+            value = self.values.decode_among(key, event.payload[1])
             return Changed(key, value, was, event.index)
         reason = cast('Literal["removed", "expired", "left"]', event.kind)
         return Deleted(key, cast("V", was), reason, event.index)
 
     async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
         """Read the range at one index >= `since`."""
-        found, revision = await read_range(self._resource, self.where, since, backlog)
-        read = self._values.decode_among
+        found, revision = await read_range(self.resource, self.where, since, backlog)
+        read = self.values.decode_among
         # A range may leave out keys that a page has: see `registry.py`.
         values = {key: read(key, value) for key, value in found.items() if key in self.where}
         return Resync(values, revision)

@@ -18,6 +18,7 @@ from folkmoot.core.config import ClientConfig
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.usage_hints import explained
 from folkmoot.sync import generated
+from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.generated import *  # noqa: F403 - all that stand for asynchronous ones
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.grant import Firing, Grant, Guarded, Locks, Task, Term
@@ -26,8 +27,10 @@ from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.reader import Consumer, Delivery, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.transaction import Transaction
+from folkmoot.sync.views import MapView, SetView, ValueView
 
 __all__ = [
+    "Callback",
     "Consumer",
     "Delivery",
     "Firing",
@@ -35,14 +38,17 @@ __all__ = [
     "Guarded",
     "HandOver",
     "Locks",
+    "MapView",
     "Membership",
     "Messages",
     "Registration",
     "ResourceHandle",
+    "SetView",
     "StateChanges",
     "Task",
     "Term",
     "Transaction",
+    "ValueView",
     "Watch",
     "open",
 ]

@@ -64,6 +64,7 @@ from folkmoot.primitives.queue import QueueDescription, QueueItem
 from folkmoot.primitives.registry import Instance
 from folkmoot.primitives.schedule import ScheduleDescription
 from folkmoot.primitives.topic import TopicDescription, TopicRetention
+from folkmoot.sync.callbacks import Watchable
 from folkmoot.sync.grant import (
     Entered,
     Firing,
@@ -819,7 +820,7 @@ class Lock(Entered[_lock.Lock]):
         "hold": "with lock.read():` or `with lock.write():",
     }
 )
-class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
+class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
     """A fair distributed lock for many readers or one writer.
 
     Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
@@ -1032,7 +1033,7 @@ class ReadWriteLock(Proxy[_read_write_lock.ReadWriteLock]):
         "async with": "with semaphore:",
     }
 )
-class Semaphore(Entered[_semaphore.Semaphore]):
+class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
     """A fair distributed semaphore with a fencing token for each grant.
 
     Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
@@ -1657,7 +1658,7 @@ class Counter(Proxy[_counter.Counter]):
 
 
 @instead({"with": "latch.wait()", "async with": "latch.wait()"})
-class Latch(Proxy[_latch.Latch]):
+class Latch(Watchable, Proxy[_latch.Latch]):
     """A countdown latch that releases its waiters when the count reaches 0.
 
     Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and
@@ -1746,7 +1747,7 @@ class Latch(Proxy[_latch.Latch]):
         "broken": "barrier.describe().is_broken",
     }
 )
-class Barrier(Proxy[_barrier.Barrier]):
+class Barrier(Watchable, Proxy[_barrier.Barrier]):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting thread is one party.
@@ -1810,7 +1811,7 @@ class Barrier(Proxy[_barrier.Barrier]):
 
 
 @instead({"await": "barrier.enter()", "async with": "with barrier:"})
-class DoubleBarrier(Proxy[_double_barrier.DoubleBarrier]):
+class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
     """A barrier that makes a fixed number of parties start and finish together.
 
     Create one with `cluster.double_barrier(name, parties=3)` and use `with barrier`. Each thread is

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Generic, Self, TypeVar
 
 import attrs
@@ -13,6 +14,7 @@ from folkmoot.primitives._subscription import Gap
 from folkmoot.primitives._watch import Resync
 from folkmoot.primitives.topic import Message, TopicItem
 from folkmoot.sync.blocks import Block
+from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.proxy import ClusterBase, Reader
 from folkmoot.sync.thread import this_caller
 
@@ -36,6 +38,17 @@ class Watch(Reader[_watch.Watch[C], C], Generic[C]):
     def revision(self) -> int:
         """The revision after which changes are delivered. 0 until the watch is entered."""
         return self._async.revision
+
+    def on_change(self, function: Callable[[C], object]) -> Callback:
+        """Pass each event to a function, instead of entering and reading this watch.
+
+        Args:
+            function: Called with one event at a time. If it raises, the error is logged.
+
+        Returns:
+            The callback's handle.
+        """
+        return Callback(self, function)
 
 
 class StateChanges(Reader[observers.StateChanges, StateChange]):

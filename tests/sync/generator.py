@@ -47,11 +47,14 @@ HELPERS = (
 )
 GRANTS = {"Grant", "Term", "Task", "Firing"}
 READERS = {"Watch", "Messages", "Consumer", "StateChanges"}
+VIEWS = {"MapView", "SetView", "ValueView"}
 KEPT = {"Membership", "Registration"}
 HOMES = {
     **dict.fromkeys([*GRANTS, "Guarded", "Entered", "Locks"], "folkmoot.sync.grant"),
     **dict.fromkeys(READERS, "folkmoot.sync.reader"),
     **dict.fromkeys(KEPT, "folkmoot.sync.kept"),
+    **dict.fromkeys(VIEWS, "folkmoot.sync.views"),
+    **dict.fromkeys(["Callback", "Watchable"], "folkmoot.sync.callbacks"),
     "Proxy": "folkmoot.sync.proxy",
     "ResourceHandle": "folkmoot.sync.resource",
     "HandOver": "folkmoot.sync.hand_over",
@@ -96,6 +99,9 @@ BY_HAND = {
     "Queue.run": """
         job = call_under(self._cluster, function, Task)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
+    """,
+    "Topic.on_message": """
+        return Callback(self.subscribe(since=since, buffer=buffer), function)
     """,
     "Cluster.locks": """
         how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
@@ -240,6 +246,9 @@ class Writer:
                 base = f"{kind}[{alias}[V]], Generic[V]"
                 self.variables.add("V")
         family = list(_family(node, module))
+        if any(ast.unparse(one) == "Watchable" for owner, _ in family for one in owner.bases):
+            base = f"Watchable, {base}"
+            self.need("Watchable", module)
         dunders = {
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
@@ -306,7 +315,7 @@ class Writer:
             run = "self.run"
         else:
             there, me, run = f"self._async.{called}", "self._cluster", "self._run"
-        if kind in READERS | KEPT:
+        if kind in READERS | KEPT | VIEWS:
             return f"return {kind}({me}, lambda: {there})"
         if kind == "Guarded":
             grant = returned.partition("[")[2][:-1].partition("[")[0]

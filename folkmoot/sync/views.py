@@ -1,0 +1,174 @@
+"""Live local views for threads. The event loop publishes states, which readers use directly."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import NoReturn, Self, TypeVar
+
+from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.core.usage_hints import instead
+from folkmoot.primitives import views
+from folkmoot.primitives.view_contents import (
+    Contents,
+    Deferred,
+    MapContents,
+    SetContents,
+    State,
+    ValueContents,
+)
+from folkmoot.primitives.view_follower import Follower
+from folkmoot.sync import thread
+from folkmoot.sync.process import Process
+from folkmoot.sync.proxy import ClusterBase
+
+V = TypeVar("V")
+
+_CONNECTORS: weakref.WeakSet[_Connector] = weakref.WeakSet()
+
+
+class _Connector:
+    """Opens one follower per process for a view, without keeping the view alive."""
+
+    def __init__(self, view: View, cluster: ClusterBase, make: Callable[[], views.View]) -> None:
+        self.cluster = cluster
+        self.title = repr(cluster.make(make))  # also validates the arguments
+        self.is_closed = False
+        self._view = weakref.ref(view)
+        self._make = make
+        self._loading: dict[Process, asyncio.Task[None]] = {}
+        self._followers: dict[Process, Follower] = {}
+        self.defer()
+        _CONNECTORS.add(self)
+
+    def defer(self) -> None:
+        """Route the view's reads through `follower()`."""
+        self._publish(Deferred(self._state))
+
+    def follower(self) -> Follower:
+        """Return this process's follower, which the first call opens."""
+        process = thread.this_process()
+        if process not in self._followers and not self.is_closed:
+            self.cluster.run(partial(self._join_load, process))
+        if self.is_closed:
+            raise ClosedError(f"{self.title} is closed: call cached() again")
+        return self._followers[process]
+
+    def close(self) -> None:
+        self.is_closed = True
+        self.defer()
+        thread.run_later(self._close)
+
+    async def _close(self) -> None:
+        process = thread.this_process()
+        if process in self._loading:
+            self._loading[process].cancel()
+        if process in self._followers:
+            self._followers[process].close()
+
+    async def _join_load(self, process: Process) -> None:
+        """Concurrent first readers share one attempt, and therefore one timeout."""
+        if process in self._followers or self.is_closed:
+            return
+        task = self._loading.get(process)
+        if task is None or task.done():
+            task = self._loading[process] = asyncio.create_task(self._load(process))
+        await asyncio.wait([task])
+        if not self.is_closed:
+            task.result()
+
+    async def _load(self, process: Process) -> None:
+        follower = self._make()._follower  # noqa: SLF001 - its counterpart
+        await follower.open()
+        self._followers[process] = follower
+        # uWSGI forks without running Python's hooks, so there each read checks the process ID.
+        if "uwsgi" not in sys.modules:
+            follower.publish = self._publish
+            self._publish(follower.state)
+
+    def _state(self) -> State:
+        state = self.follower().state
+        return state.resolve() if isinstance(state, Deferred) else state
+
+    def _publish(self, state: State | Deferred) -> None:
+        if (view := self._view()) is not None:
+            view._state = Deferred(self._state) if self.is_closed else state  # noqa: SLF001
+
+
+def _after_fork() -> None:
+    for connector in list(_CONNECTORS):
+        connector.defer()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
+
+
+@instead({"async with": "with resource.cached() as view:", "await": "view = resource.cached()"})
+class View(Contents):
+    """A local copy that follows the cluster. `with`, or the first use in a process, loads it."""
+
+    def __init__(self, cluster: ClusterBase, make: Callable[[], views.View]) -> None:
+        self._connector = _Connector(self, cluster, make)
+        weakref.finalize(self, self._connector.close).atexit = False
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether updates are interrupted. Reads then return the last known contents."""
+        return self._connector.is_closed or self._connector.follower().is_stale
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that prevents updates, if any. A lost connection is not an error."""
+        return None if self._connector.is_closed else self._connector.follower().error
+
+    def wait_for(self, revision: int | None = None, *, timeout: Duration | None = None) -> None:
+        """Wait until the view includes every write up to a revision.
+
+        Args:
+            revision: The revision of a write to any resource. `None` means the latest.
+            timeout: Seconds to wait once the view is loaded. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            LimitExceeded: The contents have outgrown `max_bytes`.
+        """
+        follower = self._connector.follower()
+        self._connector.cluster.run(lambda: follower.wait_for(revision, timeout))
+
+    def close(self) -> None:
+        """Unsubscribe and free the contents. Later reads raise `ClosedError`. Idempotent.
+
+        This also happens when the view is garbage collected.
+        """
+        self._connector.close()
+
+    def __enter__(self) -> Self:
+        self._connector.follower()
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return self._connector.title
+
+    def __reduce__(self) -> NoReturn:
+        raise UsageError(f"{self!r} cannot be copied or pickled: copy its contents instead")
+
+
+class MapView(View, MapContents[V]):
+    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O."""
+
+
+class SetView(View, SetContents):
+    """A live, read-only set. Any thread can read it, without I/O."""
+
+
+class ValueView(View, ValueContents[V]):
+    """A live, read-only value. Any thread can read it, without I/O."""
