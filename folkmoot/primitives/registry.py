@@ -9,19 +9,23 @@ The machine behind it is in `registry_machine.py`.
 
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import TYPE_CHECKING, Any, Unpack
 
 import attrs
 
-from folkmoot.core.errors import UsageError
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._kept import Kept
 from folkmoot.primitives._mapped import Mapped
+from folkmoot.primitives._old_servers import lacks_query
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchEvent
 from folkmoot.primitives.map_types import Range
 from folkmoot.primitives.map_watch import MapChange, MapSource
+from folkmoot.primitives.registry_machine import RegistryMachine
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -81,6 +85,8 @@ class Registry(Mapped[Instance]):
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, Instance)
         self._turns: dict[str, int] = {}
+        self._healthy: dict[str, tuple[tuple[int, int], list[Instance]]] = {}
+        """For services in `_turns`: a fingerprint, and the healthy instances that it identifies."""
 
     def register(
         self,
@@ -118,13 +124,37 @@ class Registry(Mapped[Instance]):
             unhealthy: Include unhealthy instances.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
+        return _instances(await self._values_of(service, options), unhealthy=unhealthy)
+
+    async def _values_of(self, service: str, options: ReadOptions) -> list[object]:
         items = await self._map.items(prefix=_prefix(service), **options)
         found: list[tuple[str, object]] = [
             item for item in items if item[0].rpartition("/")[0] == service
         ]
         found.sort(key=lambda item: _age(item[0]))
-        readable = (one for _, one in found if isinstance(one, Instance))
-        return [one for one in readable if one.is_healthy or unhealthy]
+        return [value for _, value in found]
+
+    async def _candidates(self, service: str, options: ReadOptions) -> list[Instance]:
+        """Return the healthy instances, from the cache if the servers confirm it is current."""
+        _prefix(service)
+        if service not in self._turns:  # an object that picks only once needs only one query
+            return await self.instances(service, **options)
+        left = Deadline(options.get("timeout"))
+        try:
+            fingerprint, _ = await self._read(RegistryMachine.fingerprint, service, **options)
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+            fingerprint = None
+        cached = self._healthy.get(service)
+        if cached is not None and cached[0] == fingerprint:
+            return cached[1]
+        values = await self._values_of(service, {**options, "timeout": left.seconds()})
+        found = _instances(values, unhealthy=False)
+        # If an instance registered between the two queries, the fingerprint returns when it leaves.
+        if fingerprint is not None and fingerprint[0] == len(values) and service in self._turns:
+            self._healthy[service] = fingerprint, found
+        return found
 
     async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
         """Choose a healthy instance by round robin, starting at a random one for each object.
@@ -136,15 +166,17 @@ class Registry(Mapped[Instance]):
         Returns:
             An instance, or `None` if the service has no healthy instance.
         """
-        found = await self.instances(service, **options)
+        found = await self._candidates(service, options)
         if not found:
             return None
         last = self._turns.pop(service, None)
         turn = self._client.random.randrange(len(found)) if last is None else last + 1
         self._turns[service] = turn
         if len(self._turns) > TURNS_MAX:
-            del self._turns[next(iter(self._turns))]
-        return found[turn % len(found)]
+            oldest = next(iter(self._turns))
+            del self._turns[oldest]
+            self._healthy.pop(oldest, None)
+        return deepcopy(found[turn % len(found)])  # the caller may change its metadata
 
     async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
         """Return the sorted names of all services that have an instance.
@@ -202,6 +234,10 @@ class _ServiceWatch(Watch[MapChange[Instance]]):
         """Buffer an event, unless it is of another service."""
         if event.kind == "cleared" or event.payload[0] in self.source.where:
             super().take(event)
+
+
+def _instances(values: list[object], *, unhealthy: bool) -> list[Instance]:
+    return [one for one in values if isinstance(one, Instance) and (one.is_healthy or unhealthy)]
 
 
 def _prefix(service: str) -> str:

@@ -95,15 +95,18 @@ class Tree(Mapped[V], Generic[V]):
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
             return await self._write(TreeMachine.grow, node, value, owned_by, **rest)
 
+        # Try the node alone first, so that an invalid path or value leaves no parents behind.
+        depths = range(0)
         while True:
             try:
-                for depth in range(2, len(names)):
+                for depth in depths:
                     parent = "/".join(names[:depth])
                     if revision := await grow(parent, self._nothing(data), NOBODY):
                         made, self._revision = parent, max(self._revision, revision)
                 return await grow(path, data, owner)
             except FolkmootError as error:
                 if isinstance(error, ConditionFailed) and str(error).endswith(NO_PARENT_ENDING):
+                    depths = range(2, len(names))
                     continue
                 if made:
                     raise partly_done(error, f"parents down to {made!r} were made") from error

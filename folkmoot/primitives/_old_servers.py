@@ -1,0 +1,22 @@
+"""Recognize how servers of earlier releases refuse the map family's newer calls."""
+
+from __future__ import annotations
+
+import re
+
+from folkmoot.core.errors import BadCommand
+
+_WALL_TTL = re.compile(r"ttl\b.* is -\d+: it must lie between (-1|0) and \d+$")
+
+
+def lacks_query(error: BadCommand) -> bool:
+    """Return whether the server does not know the query."""
+    return " has no query " in str(error)
+
+
+def explain_expires_at(error: BadCommand) -> None:
+    """Raise a clearer error if the server took `expires_at=` for an invalid TTL."""
+    if _WALL_TTL.search(str(error)):
+        raise BadCommand(
+            "expires_at= needs feature level 3: upgrade all servers, or use ttl="
+        ) from error
