@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import math
+from contextlib import suppress
+from datetime import datetime
+from numbers import Real
 from typing import TypedDict
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Consistency, Duration, seconds
+from folkmoot.primitives._expiry import EPOCH
+
+_UNIX_MAX_S = 253_402_387_200
+"""The end of the year 9999 in any time zone. A larger number is probably in milliseconds."""
 
 
 class ReadOptions(TypedDict, total=False):
@@ -31,11 +39,32 @@ class WriteOptions(TypedDict, total=False):
     """
 
 
-def time_to_live(ttl: Duration | None) -> int:
-    """Return a time to live as machines take it: in milliseconds, 0 for ever."""
+def time_to_live(ttl: Duration | None, expires_at: float | datetime | None = None) -> int:
+    """Return an expiry as machines take it: see `_expiry.py`."""
+    if expires_at is not None:
+        if ttl is not None:
+            raise UsageError(f"ttl={ttl!r}, expires_at={expires_at!r}: pass only one of them")
+        return EPOCH - _unix_ms(expires_at)
     if ttl is None:
         return 0
     milliseconds = seconds(ttl, "ttl") * 1000
     if milliseconds == 0:
         raise UsageError(f"ttl={ttl!r}: seconds above zero are needed, or None")
     return max(1, round(milliseconds))
+
+
+def _unix_ms(expires_at: object) -> int:
+    unix_s = math.nan
+    if isinstance(expires_at, datetime):
+        if expires_at.utcoffset() is None:
+            raise UsageError(f"expires_at={expires_at!r} has no time zone: pass an aware datetime")
+        unix_s = max(expires_at.timestamp(), 0)
+    elif isinstance(expires_at, Real) and not isinstance(expires_at, bool):
+        with suppress(OverflowError):
+            unix_s = float(expires_at)
+    if not 0 <= unix_s <= _UNIX_MAX_S:
+        raise UsageError(
+            f"expires_at={expires_at!r}: expected a Unix time in seconds or an aware datetime; "
+            "for a duration, use ttl="
+        )
+    return round(unix_s * 1000)

@@ -32,12 +32,15 @@ class CounterMapMachine(MapMachine):
     @command
     def add(self, context: Context, key: Key, n: int) -> tuple[int, int]:
         """Add `n`. Returns (new value, revision)."""
-        before = self._values.get(key)
+        is_expired = self._uses_wall and self._is_expired(context, key)
+        before = None if is_expired else self._values.get(key)
         value = n + (0 if before is None else _integer(key, before))
         if not -INT_MAX - 1 <= value <= INT_MAX:
             raise OutOfBounds(f"{key!r} would be {value}, which has more than 64 bits")
         data = pack(value)
         context.accept()
+        if is_expired:
+            self._remove(context, key, "expired")
         context.retain()
         context.restate("set", key, data, 0, -1, self._owners.get(key, 0))
         self._put(context, key, data, before)

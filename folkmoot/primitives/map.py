@@ -9,6 +9,7 @@ bytes to the servers. Too large ones are refused before they are sent.
 
 TIMES TO LIVE count in log time, which stands still while there is no leader: a key never expires
 early, and may live longer than said. Expiry is an entry like any other, and watches tell it.
+`expires_at=` uses the wall time that the leader writes to the log, so downtime counts.
 
 CONDITIONS. `create` and `replace` are tries: they answer None where the map is not as they need it.
 `if_version=` is a guard: where the version is another one (0: absent), ConditionFailed is raised,
@@ -24,6 +25,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import datetime
 from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
@@ -32,11 +34,19 @@ import anyio
 
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import Operation
-from folkmoot.core.errors import ConditionFailed, FolkmootError, TooLarge, UsageError, partly_done
+from folkmoot.core.errors import (
+    BadCommand,
+    ConditionFailed,
+    FolkmootError,
+    TooLarge,
+    UsageError,
+    partly_done,
+)
 from folkmoot.core.types import Duration, integer
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._comparisons import expected_bytes
 from folkmoot.primitives._modify_turns import back_off, turn
+from folkmoot.primitives._old_servers import explain_expires_at
 from folkmoot.primitives._options import (
     Fence,
     ReadOptions,
@@ -159,6 +169,7 @@ class Map(Proxy, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -169,6 +180,7 @@ class Map(Proxy, Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: The version that the key must have. 0 requires the key to be absent.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
@@ -183,13 +195,19 @@ class Map(Proxy, Generic[V]):
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
         data = self._values.encode(self._key(key), value)
-        args = key, data, time_to_live(ttl), wanted
+        args = key, data, time_to_live(ttl, expires_at), wanted
         if owned:
             return await self._change(MapMachine.set, *args, MINE, **options)
         return await self._change(MapMachine.set, *args, **options)
 
     async def get_and_set(
-        self, key: str, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap a key's value atomically. Watchers receive `Changed`.
 
@@ -197,6 +215,7 @@ class Map(Proxy, Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -206,8 +225,12 @@ class Map(Proxy, Generic[V]):
             DecodeError: The stored value cannot be decoded. The write is still applied.
         """
         data = self._values.encode(self._key(key), value)
-        args = (key, data, time_to_live(ttl))
-        revision, before = await self._write(MapMachine.get_and_set, *args, **options)
+        args = (key, data, time_to_live(ttl, expires_at))
+        try:
+            revision, before = await self._write(MapMachine.get_and_set, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
         self._revision = max(self._revision, revision)
         return None if before is None else self._values.decode(key, before)
 
@@ -217,6 +240,7 @@ class Map(Proxy, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int | None:
@@ -226,6 +250,7 @@ class Map(Proxy, Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
             **options: Write options: `fence` and `timeout`.
@@ -234,7 +259,7 @@ class Map(Proxy, Generic[V]):
             The revision of the change, or `None` if the key exists.
         """
         data = self._values.encode(self._key(key), value)
-        args = key, data, time_to_live(ttl)
+        args = key, data, time_to_live(ttl, expires_at)
         if owned:
             return await self._try(MapMachine.create, *args, MINE, **options)
         return await self._try(MapMachine.create, *args, **options)
@@ -246,6 +271,7 @@ class Map(Proxy, Generic[V]):
         *,
         if_value: V | _Unset = _UNSET,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
@@ -255,12 +281,13 @@ class Map(Proxy, Generic[V]):
             value: The new value.
             if_value: The value that the key must currently have.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The revision of the change, or `None` if the key is absent or has another value.
         """
-        data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl)
+        data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl, expires_at)
         if if_value is _UNSET:
             return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
 
@@ -284,6 +311,7 @@ class Map(Proxy, Generic[V]):
         values: Mapping[str, V],
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set several keys atomically.
@@ -291,6 +319,7 @@ class Map(Proxy, Generic[V]):
         Args:
             values: The new values by key.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -300,7 +329,7 @@ class Map(Proxy, Generic[V]):
             TooLarge: The values do not fit in one request.
             BadCommand: A session owns one of the keys.
         """
-        return await self._set_many(values, time_to_live(ttl), **options)
+        return await self._set_many(values, time_to_live(ttl, expires_at), **options)
 
     async def _set_many(
         self, values: Mapping[str, V], ttl_ms: int, **options: Unpack[WriteOptions]
@@ -403,19 +432,27 @@ class Map(Proxy, Generic[V]):
         return await self._change(MapMachine.clear, **options)
 
     async def touch(
-        self, key: str, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.
 
         Args:
             key: The key.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The revision of the change, or `None` if the key is absent.
         """
-        return await self._try(MapMachine.touch, self._key(key), time_to_live(ttl), **options)
+        return await self._try(
+            MapMachine.touch, self._key(key), time_to_live(ttl, expires_at), **options
+        )
 
     async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
         """Require a key's version without changing it, as a condition of a transaction.
@@ -739,14 +776,22 @@ class Map(Proxy, Generic[V]):
         *args: *Args,
         **options: Unpack[WriteOptions],
     ) -> int | None:
-        revision = await self._write(operation, *args, **options)
+        try:
+            revision = await self._write(operation, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
         self._revision = max(self._revision, revision or 0)
         return revision
 
     async def _change(
         self, operation: Operation[*Args, int], *args: *Args, **options: Unpack[WriteOptions]
     ) -> int:
-        revision = await self._write(operation, *args, **options)
+        try:
+            revision = await self._write(operation, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
         self._revision = max(self._revision, revision)
         return revision
 

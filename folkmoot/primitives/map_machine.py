@@ -10,6 +10,10 @@ the multiplexer handles deadlines before the commands and reads of the same mome
 of keys expire at once they go over a few entries, in order of time: until then a key is there, with
 the value and events that it has, as if it had been given a little longer.
 
+A key can expire by wall time instead (`_expiry.py`). Downtime can leave many of those long overdue,
+so operations on a key treat it as absent at once. Listings and `size` include it until its
+`expired` event, so that they agree with watches.
+
 Events, to each session that subscribed to the key (its own changes included):
 
     set       [key, value, old value or nil]
@@ -34,6 +38,7 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.levels import LEVEL_1_ITEMS_MAX
 from folkmoot.core.sorted_keys import SortedKeys
+from folkmoot.core.state.deadlines import WALL
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
@@ -47,23 +52,26 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import (
-    DURATION_MAX_MS,
     INDEX_MAX,
     Between,
     Count,
     Key,
-    Milliseconds,
     Value,
 )
+from folkmoot.primitives._expiry import (
+    EPOCH,
+    TimeToLive,
+    as_argument,
+    level_for_ttl,
+    wall_deadline,
+    wall_now,
+)
+from folkmoot.primitives._expiry import KEEP as KEEP
 from folkmoot.primitives._map_compaction import FOREVER, SETS, Expiry, living, owner_in, trimmed
 from folkmoot.primitives._subscriptions import MISSED, SubscribedMachine
 
-KEEP = -1
-"""As a time to live: what the key has now."""
 ANY = -1
 """As a version that is asked for: no matter."""
-TimeToLive = Annotated[int, Between(KEEP, DURATION_MAX_MS)]
-"""Milliseconds, FOREVER or KEEP."""
 Many = Annotated[dict[Key, Value], Count(1 << 19)]
 """Keys and values of one entry: as many as the largest frame can carry."""
 Wanted = Annotated[list[str], Count(1 << 18)]
@@ -101,7 +109,13 @@ class MapState(TypedDict):
 
 def _item_count(values: Many, ttl: int = FOREVER) -> int:
     """Return how many items a `set_many` entry owns: each value, and each TTL."""
-    return len(values) * (2 if ttl > 0 else 1)
+    return len(values) * (1 if KEEP <= ttl <= FOREVER else 2)
+
+
+def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
+    if ttl <= EPOCH:
+        return 3
+    return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
 
 
 class MapMachine(SubscribedMachine):
@@ -134,6 +148,8 @@ class MapMachine(SubscribedMachine):
         self._keys = SortedKeys[str]()
         self._ordinals: dict[str, int] = {}
         self._expiries: dict[str, Expiry] = {}
+        self._uses_wall = False
+        """False only if no key expires by wall time. It spares other maps the checks."""
         self._owners: dict[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
 
@@ -158,6 +174,8 @@ class MapMachine(SubscribedMachine):
                     empty._keys.add(key)
                     empty._values[key] = self._values[key]
                     empty._versions[key] = self._versions[key]
+                    if self._uses_wall and key in self._expiries:
+                        empty._expiries[key], empty._uses_wall = self._expiries[key], True
                     if key in self._owners:
                         empty._own(key, self._owners[key])
         empty._subscriptions = self._subscriptions
@@ -182,6 +200,7 @@ class MapMachine(SubscribedMachine):
         return [args[0]] if is_of_one else None
 
     @command
+    @needs_level(level_for_ttl(2))
     def set(
         self,
         context: Context,
@@ -194,11 +213,14 @@ class MapMachine(SubscribedMachine):
         """Set a key; `if_version` 0 means that it must be absent. Returns the revision."""
         before = self._values.get(key)
         if if_version != ANY:
-            self._check_version(key, if_version)
+            self._check_version(context, key, if_version)
         if owner:
             self._check_room(context, key)
         context.accept()
-        if ttl > 0:
+        if self._uses_wall and self._is_expired(context, key):
+            self._remove(context, key, "expired")
+            before = None
+        if ttl > 0 or ttl <= EPOCH:
             context.retain(2)
             self._limit(context, key, ttl, 1)
         else:
@@ -213,14 +235,18 @@ class MapMachine(SubscribedMachine):
         return context.index
 
     @command
+    @needs_level(level_for_ttl(2))
     def get_and_set(
         self, context: Context, key: Key, value: Value, ttl: TimeToLive = FOREVER
     ) -> tuple[int, bytes | None]:
         """Set a key. Returns the revision, and the value before, or None."""
         before = self._values.get(key)
+        if self._uses_wall and self._is_expired(context, key):
+            before = None
         return self.set(context, key, value, ttl), before
 
     @command
+    @needs_level(level_for_ttl(2))
     def create(
         self,
         context: Context,
@@ -230,11 +256,12 @@ class MapMachine(SubscribedMachine):
         owner: Owner = NOBODY,
     ) -> int | None:
         """Set a key that is absent. Returns the revision, or None where it is there."""
-        if key in self._values:
+        if key in self._values and not (self._uses_wall and self._is_expired(context, key)):
             return None
         return self.set(context, key, value, ttl, ANY, owner)
 
     @command
+    @needs_level(level_for_ttl(2))
     def replace(
         self,
         context: Context,
@@ -247,13 +274,15 @@ class MapMachine(SubscribedMachine):
         before = self._values.get(key)
         if before is None or (if_value is not None and before != if_value):
             return None
+        if self._uses_wall and self._is_expired(context, key):
+            return None
         revision = self.set(context, key, value, ttl)
         if if_value is not None and key not in self._owners:  # or the old value stays on the disk
             context.restate("set", key, value, ttl)
         return revision
 
     @command
-    @needs_level(lambda *args: 2 if _item_count(*args) > LEVEL_1_ITEMS_MAX else 1)
+    @needs_level(_level_for_many)
     def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:
         """Set all of these keys, in order. Returns the revision, which is one for all."""
         count = len(values)
@@ -270,6 +299,8 @@ class MapMachine(SubscribedMachine):
             context.retain(_item_count(values, ttl))
             context.worked(_item_count(values, ttl))
         for ordinal, (key, value) in enumerate(values.items()):
+            if self._uses_wall and self._is_expired(context, key):
+                self._remove(context, key, "expired")
             if ttl != KEEP:
                 self._limit(context, key, ttl, count + ordinal)
             self._put(context, key, value, self._values.get(key), ordinal)
@@ -280,15 +311,18 @@ class MapMachine(SubscribedMachine):
     @needs("read")
     def check(self, context: Context, key: str, if_version: Version) -> None:
         """Change nothing, but be refused unless a key has this version: a condition."""
-        self._check_version(key, if_version)
+        self._check_version(context, key, if_version)
         context.accept()
 
     @command
-    def touch(self, context: Context, key: Key, ttl: Milliseconds = FOREVER) -> int | None:
+    @needs_level(lambda key, ttl=FOREVER: 3 if ttl < FOREVER else 1)
+    def touch(self, context: Context, key: Key, ttl: TimeToLive = FOREVER) -> int | None:
         """Give a key a new time to live. Returns the revision, or None where it is absent."""
-        if key not in self._values:
+        if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
             return None
         context.accept()
+        if ttl == KEEP:
+            return context.index
         if ttl:
             context.retain()
         self._limit(context, key, ttl)
@@ -299,8 +333,8 @@ class MapMachine(SubscribedMachine):
     def delete(self, context: Context, key: str, if_version: int = ANY) -> int | None:
         """Remove a key. Returns the revision, or None where it is absent."""
         if if_version != ANY:
-            self._check_version(key, if_version)
-        if key not in self._values:
+            self._check_version(context, key, if_version)
+        if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
             return None
         context.accept()
         self._remove(context, key, "removed")
@@ -311,6 +345,8 @@ class MapMachine(SubscribedMachine):
     def pop(self, context: Context, key: str) -> tuple[int, bytes | None]:
         """Remove a key. Returns (revision, its value), or (revision, None) where it is absent."""
         value = self._values.get(key)
+        if self._uses_wall and self._is_expired(context, key):
+            value = None
         if value is not None:
             context.accept()
             self._remove(context, key, "removed")
@@ -344,22 +380,29 @@ class MapMachine(SubscribedMachine):
     @query
     def get(self, context: QueryContext, key: str) -> bytes | None:
         """Return a key's value, or None where it is absent."""
+        if self._uses_wall and self._is_expired(context, key):
+            return None
         return self._values.get(key)
 
     @query
     def entry(self, context: QueryContext, key: str) -> tuple[bytes, int, int | None] | None:
         """Return (value, version, milliseconds to live or None), or None where it is absent."""
         value = self._values.get(key)
-        if value is None:
+        if value is None or (self._uses_wall and self._is_expired(context, key)):
             return None
         expiry = self._expiries.get(key)
-        to_live = None if expiry is None else max(expiry[0] - context.time, 1)
-        return value, self._versions[key], to_live
+        if expiry is None:
+            return value, self._versions[key], None
+        now = wall_now(context) if expiry[0] >= WALL else context.time
+        return value, self._versions[key], max(expiry[0] - now, 1)
 
     @query
     def get_many(self, context: QueryContext, keys: Wanted) -> list[bytes | None]:
         """Return the values of these keys, in their order, None where one is absent."""
-        found = list(map(self._values.get, keys))
+        if self._uses_wall:
+            found = [self.get(context, key) for key in keys]
+        else:
+            found = list(map(self._values.get, keys))
         size_bytes = sum(map(len, filter(None, found)))
         if size_bytes > PAGE_BYTES_MAX and len(found) > 1:
             raise LimitExceeded(
@@ -371,7 +414,7 @@ class MapMachine(SubscribedMachine):
     @query
     def contains(self, context: QueryContext, key: str) -> bool:
         """Say whether a key is there."""
-        return key in self._values
+        return key in self._values and not (self._uses_wall and self._is_expired(context, key))
 
     @query
     def size(self, context: QueryContext) -> int:
@@ -408,6 +451,19 @@ class MapMachine(SubscribedMachine):
         return keys, [stored[key] for key in keys] if values else None, more
 
     @query
+    def folkmoot_entries(
+        self, context: QueryContext, prefix: str, start: str
+    ) -> tuple[list[tuple[str, bytes, int, bool]], str | None]:
+        """Return a page of (key, value, ttl argument, is owned), and the next page's start."""
+        keys, _, more = self.page(context, prefix, start, None, PAGE_KEYS_MAX, True)
+        rows = []
+        for key in keys:
+            expiry = self._expiries.get(key)
+            ttl = FOREVER if expiry is None else as_argument(context, expiry[0])
+            rows.append((key, self._values[key], ttl, key in self._owners))
+        return rows, keys[-1] + "\0" if more else None
+
+    @query
     def describe(self, context: QueryContext) -> MapState:
         """Return sizes, and who watches."""
         watchers = self._subscriptions.everybody()
@@ -424,7 +480,8 @@ class MapMachine(SubscribedMachine):
     def on_deadline(self, context: Context, key: str) -> None:
         """Remove a key whose time has come."""
         time = self._expiries[key][0]
-        assert time <= context.time, f"{key!r}: {time} is after {context.time}"
+        now = wall_now(context) if time >= WALL else context.time
+        assert time <= now, f"{key!r}: {time} is after {now}"
         self._remove(context, key, "expired")
 
     def session_ended(self, context: Context, session: int) -> None:
@@ -505,8 +562,14 @@ class MapMachine(SubscribedMachine):
         """Leave out values that are superseded, and keys of which nothing lives."""
         return trimmed(name, args, ordinals)
 
-    def _check_version(self, key: str, if_version: int) -> None:
+    def _is_expired(self, context: QueryContext, key: str) -> bool:
+        """Return whether a key is past its wall-clock expiry and only awaits removal."""
+        return key in self._expiries and WALL <= self._expiries[key][0] <= wall_now(context)
+
+    def _check_version(self, context: Context, key: str, if_version: int) -> None:
         version = self._versions.get(key, 0)
+        if self._uses_wall and self._is_expired(context, key):
+            version = 0
         if version != if_version:
             raise ConditionFailed(f"{key!r} has version {version}, not {if_version}", version)
 
@@ -534,7 +597,7 @@ class MapMachine(SubscribedMachine):
         """Raise where the calling session cannot own a key."""
         session = context.session
         owner = self._owners.get(key, session)
-        if owner != session and context.lives(owner):
+        if owner != session and context.lives(owner) and not self._is_expired(context, key):
             raise ConditionFailed(f"{key!r} is owned by session {owner}", self._versions[key])
         if len(self._owned.get(session, ())) >= OWNED_MAX and key not in self._owners:
             raise LimitExceeded(f"session {session} owns {OWNED_MAX} keys of this already")
@@ -569,12 +632,21 @@ class MapMachine(SubscribedMachine):
         before = self._expiries.pop(key, None)
         if before is not None:
             context.supersede(before[1], before[2])
-        if ttl:
+        if ttl <= EPOCH:
+            self._set_wall_expiry(context, key, ttl, ordinal)
+        elif ttl:
             time = context.time + ttl
             self._expiries[key] = (time, context.index, ordinal)
             context.set_deadline(key, time)
         elif before is not None:
             context.clear_deadline(key)
+
+    def _set_wall_expiry(
+        self, context: Context | RestoreContext, key: str, ttl: int, ordinal: int
+    ) -> None:
+        deadline, self._uses_wall = wall_deadline(ttl), True
+        self._expiries[key] = (int(deadline), context.index, ordinal)
+        context.set_deadline(key, deadline)
 
     def _restore_value(self, context: RestoreContext, key: str, value: bytes) -> None:
         self._values[key] = value
@@ -583,6 +655,9 @@ class MapMachine(SubscribedMachine):
         self._size_bytes += len(key) + len(value)
 
     def _restore_expiry(self, context: RestoreContext, key: str, ttl: int, ordinal: int) -> None:
+        if ttl <= EPOCH:
+            self._set_wall_expiry(context, key, ttl, ordinal)
+            return
         time = context.time + ttl
         self._expiries[key] = (time, context.index, ordinal)
         context.set_deadline(key, time)

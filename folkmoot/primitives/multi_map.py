@@ -7,15 +7,19 @@ a key "key\\0digest of the value", so to add one costs the same however many the
 from __future__ import annotations
 
 import hashlib
+from datetime import datetime
 from typing import Any, Generic, TypeVar, Unpack
 
-from folkmoot.core.errors import UsageError
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
+from folkmoot.primitives._old_servers import lacks_query
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
 from folkmoot.primitives.map_watch import MapChange
+from folkmoot.primitives.multi_map_machine import MultiMapMachine
 
 V = TypeVar("V")
 _BETWEEN = "\0"
@@ -48,6 +52,7 @@ class MultiMap(Mapped[V], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -57,6 +62,7 @@ class MultiMap(Mapped[V], Generic[V]):
             key: The key, a string without NUL characters.
             value: The value.
             ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new pair when this client's session ends.
             **options: Write options: `fence` and `timeout`.
 
@@ -64,7 +70,36 @@ class MultiMap(Mapped[V], Generic[V]):
             Whether the pair is new.
         """
         pair = self._pair(key, value)
-        return await self._map.create(pair, value, ttl=ttl, owned=owned, **options) is not None
+        return (
+            await self._map.create(
+                pair, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+            )
+            is not None
+        )
+
+    async def touch(
+        self,
+        key: str,
+        value: V,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove a pair's expiry without notifying watchers.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair exists. An absent pair is not added.
+        """
+        pair = self._pair(key, value)
+        return await self._map.touch(pair, ttl=ttl, expires_at=expires_at, **options) is not None
 
     async def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove one value from a key.
@@ -125,6 +160,14 @@ class MultiMap(Mapped[V], Generic[V]):
             prefix: Include only keys that start with this string.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
+        left = Deadline(options.get("timeout"))
+        try:
+            if (keys := await self._distinct_keys(prefix, left, options)) is not None:
+                return keys
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+        options["timeout"] = left.seconds()
         pairs = await self._map.keys(prefix=prefix, **options)
         return list(dict.fromkeys(pair.partition(_BETWEEN)[0] for pair in pairs))
 
@@ -178,11 +221,29 @@ class MultiMap(Mapped[V], Generic[V]):
         prefix = None if key is None else _checked(key) + _BETWEEN
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
 
+    async def _distinct_keys(
+        self, prefix: str, left: Deadline, options: ReadOptions
+    ) -> list[str] | None:
+        """List the keys alone. Return `None` if their pages are not of a single revision."""
+        query = MultiMapMachine.distinct_keys
+        (keys, start), first = await self._read(query, prefix, "", **options)
+        while start is not None:
+            options["timeout"] = left.seconds()
+            (page, start), revision = await self._read(query, prefix, start, **options)
+            if revision != first:
+                return None
+            keys += page
+        return keys
+
     def _pair(self, key: str, value: V) -> str:
         values = self._map._values  # noqa: SLF001 - of the same kit
-        data = values.essence(values.encode(key, value))
-        digest = hashlib.blake2b(data, digest_size=16).hexdigest()
-        return f"{_checked(key)}{_BETWEEN}{digest}"
+        return pair_key(key, values.essence(values.encode(key, value)))
+
+
+def pair_key(key: str, essence: bytes) -> str:
+    """Return the stored key of a pair, given the canonical bytes of its value."""
+    digest = hashlib.blake2b(essence, digest_size=16).hexdigest()
+    return f"{_checked(key)}{_BETWEEN}{digest}"
 
 
 def _checked(key: str) -> str:

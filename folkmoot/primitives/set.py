@@ -6,6 +6,7 @@ What a map promises for its keys holds for the elements: see `map.py`.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
 from folkmoot.core.errors import UsageError
@@ -42,6 +43,7 @@ class Set(Mapped[bytes]):
         element: str,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -50,13 +52,16 @@ class Set(Mapped[bytes]):
         Args:
             element: The element.
             ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new element when this client's session ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether the element is new.
         """
-        found = await self._map.create(element, b"", ttl=ttl, owned=owned, **options)
+        found = await self._map.create(
+            element, b"", ttl=ttl, expires_at=expires_at, owned=owned, **options
+        )
         return found is not None
 
     async def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
@@ -76,6 +81,27 @@ class Set(Mapped[bytes]):
             raise UsageError(f"add_many({elements!r}): give a list of strings, or use add()")
         values = dict.fromkeys(elements, b"")
         await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
+
+    async def touch(
+        self,
+        element: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove an element's expiry without notifying watchers.
+
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is present. An absent element is not added.
+        """
+        return await self._map.touch(element, ttl=ttl, expires_at=expires_at, **options) is not None
 
     async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
         """Remove an element if it is present.

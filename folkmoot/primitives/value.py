@@ -6,6 +6,7 @@ What a map promises for a key holds for it: see `map.py`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.types import Duration
@@ -58,6 +59,7 @@ class Value(Mapped[V], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -67,6 +69,7 @@ class Value(Mapped[V], Generic[V]):
         Args:
             value: The new value.
             ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: Write only if this is the current version. 0 requires the value to be unset.
             owned: Delete the value when this client's session ends.
             **options: Write options: `fence` and `timeout`.
@@ -79,23 +82,29 @@ class Value(Mapped[V], Generic[V]):
                 the value.
         """
         return await self._map.set(
-            "", value, ttl=ttl, if_version=if_version, owned=owned, **options
+            "", value, ttl=ttl, expires_at=expires_at, if_version=if_version, owned=owned, **options
         )
 
     async def get_and_set(
-        self, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap the value atomically.
 
         Args:
             value: The new value.
             ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The previous value, or `None` if it was unset.
         """
-        return await self._map.get_and_set("", value, ttl=ttl, **options)
+        return await self._map.get_and_set("", value, ttl=ttl, expires_at=expires_at, **options)
 
     async def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Set the value only if it is unset.

@@ -154,6 +154,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -164,6 +165,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: The version that the key must have. 0 requires the key to be absent.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
@@ -178,12 +180,24 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         """
         return self._run(
             lambda: self._async.set(
-                key, value, ttl=ttl, if_version=if_version, owned=owned, **options
+                key,
+                value,
+                ttl=ttl,
+                expires_at=expires_at,
+                if_version=if_version,
+                owned=owned,
+                **options,
             )
         )
 
     def get_and_set(
-        self, key: str, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap a key's value atomically. Watchers receive `Changed`.
 
@@ -191,6 +205,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -199,7 +214,9 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded. The write is still applied.
         """
-        return self._run(lambda: self._async.get_and_set(key, value, ttl=ttl, **options))
+        return self._run(
+            lambda: self._async.get_and_set(key, value, ttl=ttl, expires_at=expires_at, **options)
+        )
 
     def create(
         self,
@@ -207,6 +224,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int | None:
@@ -216,6 +234,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             key: The key.
             value: The new value.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
             **options: Write options: `fence` and `timeout`.
@@ -223,7 +242,11 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         Returns:
             The revision of the change, or `None` if the key exists.
         """
-        return self._run(lambda: self._async.create(key, value, ttl=ttl, owned=owned, **options))
+        return self._run(
+            lambda: self._async.create(
+                key, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+            )
+        )
 
     def replace(
         self,
@@ -232,6 +255,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         *,
         if_value: V | _Unset = _UNSET,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
@@ -241,13 +265,16 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             value: The new value.
             if_value: The value that the key must currently have.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The revision of the change, or `None` if the key is absent or has another value.
         """
         return self._run(
-            lambda: self._async.replace(key, value, if_value=if_value, ttl=ttl, **options)
+            lambda: self._async.replace(
+                key, value, if_value=if_value, ttl=ttl, expires_at=expires_at, **options
+            )
         )
 
     def set_many(
@@ -255,6 +282,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         values: Mapping[str, V],
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set several keys atomically.
@@ -262,6 +290,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         Args:
             values: The new values by key.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -271,7 +300,9 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             TooLarge: The values do not fit in one request.
             BadCommand: A session owns one of the keys.
         """
-        return self._run(lambda: self._async.set_many(values, ttl=ttl, **options))
+        return self._run(
+            lambda: self._async.set_many(values, ttl=ttl, expires_at=expires_at, **options)
+        )
 
     @overload
     def pop(self, key: str, **options: Unpack[WriteOptions]) -> V | None: ...
@@ -343,19 +374,25 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         return self._run(lambda: self._async.clear(**options))
 
     def touch(
-        self, key: str, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.
 
         Args:
             key: The key.
             ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The revision of the change, or `None` if the key is absent.
         """
-        return self._run(lambda: self._async.touch(key, ttl, **options))
+        return self._run(lambda: self._async.touch(key, ttl, expires_at=expires_at, **options))
 
     def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
         """Require a key's version without changing it, as a condition of a transaction.
@@ -2261,6 +2298,7 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -2270,13 +2308,43 @@ class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
             key: The key, a string without NUL characters.
             value: The value.
             ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new pair when this client's session ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether the pair is new.
         """
-        return self._run(lambda: self._async.put(key, value, ttl=ttl, owned=owned, **options))
+        return self._run(
+            lambda: self._async.put(
+                key, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+            )
+        )
+
+    def touch(
+        self,
+        key: str,
+        value: V,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove a pair's expiry without notifying watchers.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair exists. An absent pair is not added.
+        """
+        return self._run(
+            lambda: self._async.touch(key, value, ttl, expires_at=expires_at, **options)
+        )
 
     def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove one value from a key.
@@ -2929,6 +2997,7 @@ class Set(Proxy[_set.Set]):
         element: str,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -2937,13 +3006,16 @@ class Set(Proxy[_set.Set]):
         Args:
             element: The element.
             ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new element when this client's session ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether the element is new.
         """
-        return self._run(lambda: self._async.add(element, ttl=ttl, owned=owned, **options))
+        return self._run(
+            lambda: self._async.add(element, ttl=ttl, expires_at=expires_at, owned=owned, **options)
+        )
 
     def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
         """Add several elements atomically.
@@ -2959,6 +3031,27 @@ class Set(Proxy[_set.Set]):
             TooLarge: The elements do not fit in one request.
         """
         self._run(lambda: self._async.add_many(elements, **options))
+
+    def touch(
+        self,
+        element: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove an element's expiry without notifying watchers.
+
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is present. An absent element is not added.
+        """
+        return self._run(lambda: self._async.touch(element, ttl, expires_at=expires_at, **options))
 
     def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
         """Remove an element if it is present.
@@ -3362,6 +3455,7 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -3371,6 +3465,7 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         Args:
             value: The new value.
             ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: Write only if this is the current version. 0 requires the value to be unset.
             owned: Delete the value when this client's session ends.
             **options: Write options: `fence` and `timeout`.
@@ -3383,23 +3478,33 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
                 the value.
         """
         return self._run(
-            lambda: self._async.set(value, ttl=ttl, if_version=if_version, owned=owned, **options)
+            lambda: self._async.set(
+                value, ttl=ttl, expires_at=expires_at, if_version=if_version, owned=owned, **options
+            )
         )
 
     def get_and_set(
-        self, value: V, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]
+        self,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: float | datetime | None = None,
+        **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap the value atomically.
 
         Args:
             value: The new value.
             ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The previous value, or `None` if it was unset.
         """
-        return self._run(lambda: self._async.get_and_set(value, ttl=ttl, **options))
+        return self._run(
+            lambda: self._async.get_and_set(value, ttl=ttl, expires_at=expires_at, **options)
+        )
 
     def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Set the value only if it is unset.

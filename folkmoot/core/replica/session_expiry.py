@@ -4,6 +4,9 @@ Pure: no I/O, no clock, no randomness. Driven by `core/replica/routing.py`, on t
 leads. Silence counts in log time, which only entries carry on; so where a machine's deadline is due
 and no entry carries log time past it, the leader proposes a TICK here, too.
 
+A TICK also corrects the replicated wall time when the leader's clock jumps. That happens even while
+no key has an `expires_at`, or the first such key would be judged by the old time.
+
 A leader that stood still gives its sessions some of the lost time first (bugs G4): their signs of
 life are waiting in its sockets, and those that lost their connection are coming back.
 """
@@ -11,14 +14,18 @@ life are waiting in its sockets, and those that lost their connection are coming
 from __future__ import annotations
 
 import math
+from collections import deque
 
 from folkmoot.core.batch import Group, Kind
+from folkmoot.core.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_expire
 
 GRANTED_MAX_S = 5.0
 """No more than this: clients that are alive are heard of by then, and locks of dead ones wait."""
+WALL_ERROR_MAX_MS = 100
+"""A larger difference between the replicated wall time and the leader's clock is corrected."""
 
 
 class SessionExpiry:
@@ -33,10 +40,13 @@ class SessionExpiry:
         """Index of the last expiry that was proposed."""
         self._hold_until = 0
         """Log time before which no session is ended."""
+        self._offsets = deque[int](maxlen=3)
+        """The latest measurements of Unix time less log time, in this term."""
 
     def begin_term(self) -> None:
         """This server leads in another term: what it proposed before may be lost."""
         self._proposed_to = 0
+        self._offsets.clear()
 
     def grant(self, now: float, lost_s: float) -> None:
         """Give all sessions more time: this server stood still for so long."""
@@ -50,6 +60,8 @@ class SessionExpiry:
         groups = []
         if expiry is not None and expiry <= log_now:
             groups = [encode_expire(session_id) for session_id in state.due_sessions(log_now)]
+        if unix_ms := self._raft.state.unix_ms():
+            groups += self._correct_wall_time(state, unix_ms - log_now)
         deadline = state.next_deadline()
         if has_entries or deadline is None or deadline > log_now:
             return groups
@@ -81,6 +93,23 @@ class SessionExpiry:
         """Whether `deadline` passes the machines over, as an entry in the log will fire theirs."""
         first = state.next_deadline() if self._raft.is_leader_ready else None
         return first is not None and not self._needs_tick(state, first)
+
+    def _correct_wall_time(self, state: Multiplexer, measured: int) -> list[Group]:
+        """Return a TICK with the leader's offset, if the replicated one differs from it."""
+        offsets = self._offsets
+        offsets.append(measured)
+        # A pause between reading the two clocks looks like a jump forward, which would expire keys
+        # early. The smallest of several measurements ignores it.
+        offset = min(offsets)
+        if (
+            abs(offset - (state.unix_offset or 0)) <= WALL_ERROR_MAX_MS
+            or len(offsets) != offsets.maxlen
+            or not self._raft.is_leader_ready
+            or self.is_under_way(state)
+            or level_of(state.levels, PROGRAM) < 3
+        ):
+            return []
+        return [Group(Kind.TICK, 1, offset.to_bytes(8, signed=True))]
 
     def _next_expiry(self, state: Multiplexer) -> int | None:
         """Return the log time at which the next session may be ended."""

@@ -85,12 +85,14 @@ _NOBODY = cast("Resource", _Nobody())
 class ReadContext:
     """The context of a query."""
 
-    __slots__ = ("_sessions", "identity", "index", "session", "time")
+    __slots__ = ("_sessions", "identity", "index", "session", "time", "unix_offset")
 
     def __init__(self, sessions: SessionTable) -> None:
         self.index = 0
         self.time = 0
         self.session = 0
+        self.unix_offset = 0
+        """Unix time less log time, in ms."""
         self.identity = ""
         """Of the client whose read or command it is."""
         self._sessions = sessions

@@ -8,6 +8,9 @@ earliest to know when a Tick is due.
 short buckets, each of which is sorted only when its time has come. Most deadlines never fire, as
 they are moved or cleared before: to keep them all sorted made a `set` with a time to live dear.
 What was moved or cleared leaves nothing behind that would have to be swept up one day.
+
+Wall-clock deadlines are stored as WALL + Unix time, so they sort behind all log times. They are
+compared with log time + `unix_offset`, and need no update when the offset changes.
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from typing import Any
 
 TIME_MAX = (1 << 63) - 1
 """Log times end here, in some 292 million years: a later deadline is set to this one."""
+WALL = TIME_MAX + 1
+"""The Unix epoch on the scale of wall-clock deadlines."""
 _MANY = 8
 """A resource with more than an eighth of all deadlines is dropped by looking at all of them."""
 _BUCKET_MAX = 160
@@ -26,6 +31,12 @@ _BUCKET_MIN = 40
 
 Due = tuple[int, int, str]
 """(time in ms, resource id, key): also the order in which deadlines fire."""
+
+
+class WallDeadline(int):
+    """WALL + a Unix time in ms. A plain int of that size means a log time that never comes."""
+
+    __slots__ = ()
 
 
 class Deadlines:
@@ -37,7 +48,17 @@ class Deadlines:
     - `_early` is a heap of all that is in the first bucket, and of some that was; or it is empty.
     """
 
-    __slots__ = ("_buckets", "_early", "_next", "_starts", "_times", "count_all", "is_earlier")
+    __slots__ = (
+        "_buckets",
+        "_early",
+        "_next",
+        "_starts",
+        "_times",
+        "count_all",
+        "is_earlier",
+        "may_have_wall",
+        "unix_offset",
+    )
 
     def __init__(self) -> None:
         self.is_earlier = False
@@ -48,6 +69,10 @@ class Deadlines:
         self._times: dict[int, dict[str, int]] = {}
         self.count_all = 0
         """How many there are."""
+        self.unix_offset = 0
+        """Unix time less log time, in ms."""
+        self.may_have_wall = False
+        """False only if there is no wall-clock deadline."""
         self._begin()
 
     def _begin(self) -> None:
@@ -60,13 +85,17 @@ class Deadlines:
 
     def set(self, resource_id: int, key: str, time: int) -> None:
         """Set or move the deadline of a key. A time out of range is brought into it."""
-        if type(time) is not int or type(key) is not str:
+        kind = type(time)
+        if (kind is not int and kind is not WallDeadline) or type(key) is not str:
             raise TypeError(
                 f"deadline {key!r} at {time!r}: a key is a str, a time an int of milliseconds"
             )
         if not key.isascii():
             key.encode()  # fails here for what no compaction could save
-        if not 0 <= time <= TIME_MAX:
+        if kind is WallDeadline:
+            time, self.may_have_wall = int(time), True
+            self.is_earlier |= time - WALL - self.unix_offset < self._next
+        elif not 0 <= time <= TIME_MAX:
             time = 0 if time < 0 else TIME_MAX
         times = self._times.get(resource_id)
         if times is None:
@@ -127,7 +156,28 @@ class Deadlines:
         if not early:
             early += sorted(first)
         self._next = early[0][0]
+        if self.may_have_wall:
+            self._next = min(self._next, self._next_wall())
         return self._next
+
+    def _next_wall(self) -> int:
+        """Return the log time of the earliest wall-clock deadline, or TIME_MAX."""
+        at = bisect_right(self._starts, (WALL, 0, "")) - 1
+        for bucket in self._buckets[at : at + 2]:
+            if times := [due[0] for due in bucket if due[0] >= WALL]:
+                return max(min(times) - WALL - self.unix_offset, 0)
+        self.may_have_wall = False
+        return TIME_MAX
+
+    def due_by_wall(self, time: int, most: int) -> list[Due]:
+        """Return the first `most` wall-clock deadlines that are due at log time `time`."""
+        now = WALL + time + self.unix_offset
+        found: list[Due] = []
+        for at in range(bisect_right(self._starts, (WALL, 0, "")) - 1, len(self._starts)):
+            if self._starts[at][0] > now or len(found) >= most:
+                break
+            found += sorted(due for due in self._buckets[at] if WALL <= due[0] <= now)
+        return found[:most]
 
     def due(self, time: int, most: int) -> list[Due]:
         """Return what is due at log time `time`, the first `most` in order, to be claimed one by
@@ -145,6 +195,8 @@ class Deadlines:
             if start[0] > time or len(found) >= most:
                 break
             found += sorted(due for due in bucket if due[0] <= time)
+        if self.may_have_wall and len(found) < most:  # last, so that a backlog delays no lock
+            found += self.due_by_wall(time, most - len(found))
         return found[:most]
 
     def claim(self, item: Due) -> bool:

@@ -17,12 +17,12 @@ ends, and sessions are finite.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied, Flooded
 from folkmoot.core.state.context import EntryContext
-from folkmoot.core.state.deadlines import Deadlines
+from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.session_end import SessionEnd, as_many_as_fit
@@ -78,7 +78,7 @@ class EntryFrame:
         context.audited = self.applied.audited
         context.index = first_index
         if self._deadlines.count_all:
-            self._fire()
+            self._fire(self._deadlines.due)
         if self._sessions.cut or self._sessions.leaving:
             self._go_on()
         context.effect = 0  # these were no command's
@@ -147,11 +147,17 @@ class EntryFrame:
             if not self.context.has_room(session.events):
                 del cut[session.id]
 
-    def _fire(self) -> None:
+    def wall_time_changed(self) -> None:
+        """Fire the wall-clock deadlines that have become due, before anything can be read."""
+        if self._deadlines.may_have_wall:
+            self._deadlines.is_earlier = True
+            self._fire(self._deadlines.due_by_wall)
+
+    def _fire(self, find: Callable[[int, int], list[Due]]) -> None:
         """Fire what is due, as far as one batch goes."""
         context, deadlines = self.context, self._deadlines
         due_max = self.extra_work + (FIRST_DUE_MAX if context.is_first_release else DUE_MAX)
-        for due in deadlines.due(context.time, due_max + len(deadlines) // DUE_SHARE):
+        for due in find(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.is_half_full:
                 break  # the batch's own commands may tell as much again
             resource = self._directory.resources[due[1]]

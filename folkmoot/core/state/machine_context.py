@@ -70,3 +70,8 @@ class MachineContext:
     def epoch(self) -> int:
         """How often the cluster was made anew (see `Context.epoch`)."""
         return self._entry.epoch
+
+    @property
+    def unix_offset(self) -> int:
+        """Unix time less log time, in ms. For built-in machines."""
+        return self._entry.unix_offset

@@ -42,7 +42,7 @@ from folkmoot.core.errors import (
     text_of,
 )
 from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import Levels, check_known
+from folkmoot.core.levels import PROGRAM, Levels, check_known, level_of
 from folkmoot.core.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
 from folkmoot.core.state.commands import CommandRunner
@@ -82,7 +82,6 @@ class Multiplexer:
     def __init__(self, registry: Registry, limits: LimitsConfig) -> None:
         self.index = 0
         self.time = 0
-        self._unix_offset = 0
         self.sessions = SessionTable(limits.kept_bytes_max, limits.sessions_max)
         self._deadlines = Deadlines()
         self._changes = Changes(self._deadlines)
@@ -114,7 +113,7 @@ class Multiplexer:
             Kind.KEEP_ALIVE: self._keep_alive,
             Kind.EXPIRE_SESSION: self._expire_session,
             Kind.CLOSE_SESSION: self._close_session,
-            Kind.TICK: self._nothing,
+            Kind.TICK: self._tick,
             Kind.RESTORED: self._restored,
             Kind.FINDINGS: self._findings,
             Kind.LOSS_REPORT: self._loss_report,
@@ -190,15 +189,17 @@ class Multiplexer:
 
     @property
     def unix_offset(self) -> int | None:
-        """Unix time less log time, in ms, as the present leader began: for people only.
+        """Unix time less log time, in ms, as the leader last wrote it to the log.
 
         None where that leader runs 0.1.0, which told no time. By this its entries are known.
         """
-        return None if self._frame.context.is_first_release else self._unix_offset
+        return None if self._frame.context.is_first_release else self._deadlines.unix_offset
 
     @unix_offset.setter
     def unix_offset(self, offset: int | None) -> None:
-        self._frame.context.is_first_release, self._unix_offset = offset is None, offset or 0
+        context = self._frame.context
+        context.is_first_release, context.unix_offset = offset is None, offset or 0
+        self._deadlines.unix_offset = self._read_context.unix_offset = context.unix_offset
 
     def limit_work(self, *, enabled: bool) -> None:
         """Turn the work limits of a batch on or off. They are off only to replay an old log."""
@@ -422,8 +423,11 @@ class Multiplexer:
         if self._frame.context.unsettled:
             self._frame.leave()
 
-    def _nothing(self, group: Group, index: int) -> None:
-        """TICK: time has passed, no more."""
+    def _tick(self, group: Group, index: int) -> None:
+        """Advance log time. A payload is the leader's corrected `unix_offset`."""
+        if len(group.payload) == 8 and level_of(self.levels, PROGRAM) >= 3:
+            self.unix_offset = int.from_bytes(group.payload, signed=True)
+            self._frame.wall_time_changed()
 
     def _configuration(self, group: Group, index: int) -> None:
         """The members have changed; what matters here is what all of them know."""
@@ -438,9 +442,10 @@ class Multiplexer:
     def _initialize(self, group: Group, index: int) -> None:
         self.sessions.floor = self.time
         node_id, unix_ms = decode_initialize(group)
-        offset = unix_ms - self.time if unix_ms else self._unix_offset
+        offset = unix_ms - self.time if unix_ms else self._deadlines.unix_offset
         self.unix_offset = offset if group.payload else None
-        self.journal.leads(self.time, index, node_id, self._unix_offset)
+        self.journal.leads(self.time, index, node_id, self._deadlines.unix_offset)
+        self._frame.wall_time_changed()
 
     def _open_session(self, group: Group, index: int) -> None:
         try:

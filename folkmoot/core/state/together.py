@@ -98,6 +98,10 @@ class _TrialContext:
     def epoch(self) -> int:
         return self._entry.epoch
 
+    @property
+    def unix_offset(self) -> int:
+        return self._entry.unix_offset
+
     def accept(self) -> None:
         raise _Accepted
 

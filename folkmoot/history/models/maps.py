@@ -69,7 +69,7 @@ def _write(
     for found in _see(entry, seen):
         old = found or PRESENT
         if UNKNOWN in (old.version, version) or old.version < version:
-            expires = old.expires if ttl == KEEP_TTL else ttl > 0
+            expires = old.expires if ttl == KEEP_TTL else ttl != 0
             yield Entry(value, version, expires, old.is_owned or bool(owner))
 
 
@@ -84,7 +84,7 @@ def _may_remove(entry: Entry | None) -> Iterator[Entry | None]:
 
 def _touch(entry: Entry | None, ttl: int) -> Iterator[Entry]:
     if entry is not None:
-        yield entry._replace(expires=ttl > 0)
+        yield entry if ttl == KEEP_TTL else entry._replace(expires=ttl != 0)
 
 
 def _add(entry: Entry | None, amount: int, total: Any, version: Any) -> Iterator[Entry]:

@@ -1,0 +1,52 @@
+"""How the map family encodes an expiry in the `ttl` argument of its commands.
+
+Pure: no I/O, no clock, no randomness.
+
+    above 0     milliseconds of log time
+    FOREVER     no expiry
+    KEEP        the key's current expiry
+    EPOCH - t   the Unix time t, in milliseconds (feature level 3)
+
+One argument carries all four, so compaction and restore treat both clocks alike.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Annotated, Protocol, cast
+
+from folkmoot.core.state.deadlines import WALL, WallDeadline
+from folkmoot.core.state.machine import QueryContext
+from folkmoot.core.state.signature import DURATION_MAX_MS, Between
+
+FOREVER = 0
+KEEP = -1
+EPOCH = -2
+TimeToLive = Annotated[int, Between(EPOCH - DURATION_MAX_MS, DURATION_MAX_MS)]
+
+
+class _WallContext(Protocol):
+    """The part of the servers' contexts that is not offered to custom machines."""
+
+    @property
+    def unix_offset(self) -> int: ...
+
+
+def wall_deadline(ttl: int) -> WallDeadline:
+    """Return the deadline for a `ttl` argument that holds a Unix time."""
+    return WallDeadline(WALL + EPOCH - ttl)
+
+
+def wall_now(context: QueryContext) -> int:
+    """Return the replicated wall time, on the scale of wall deadlines."""
+    return WALL + context.time + cast("_WallContext", context).unix_offset
+
+
+def as_argument(context: QueryContext, deadline: int) -> int:
+    """Return the `ttl` argument that would set this deadline now."""
+    return EPOCH - (deadline - WALL) if deadline >= WALL else max(deadline - context.time, 1)
+
+
+def level_for_ttl(position: int) -> Callable[..., int]:
+    """Return the `needs_level` function of a command with `ttl` at this position."""
+    return lambda *args: 3 if args[position:] and args[position] <= EPOCH else 1
