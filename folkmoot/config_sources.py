@@ -1,13 +1,13 @@
 """Configuration from a file, the environment and flags, onto the classes of `core/config.py`.
 
-Pure: texts and mappings in, checked objects out; reading files and the environment is the caller's.
+Texts and mappings in, checked objects out; reading files and the environment is the caller's.
 The fields are not listed here: they are read from the attrs classes, so there is no second list
 that could disagree.
 
 A setting has one path, "raft.heartbeat_s". It comes, in rising order of precedence, from its
 default, from the file (table `[raft]`, key `heartbeat_s`), from the environment
-(FOLKMOOT_RAFT_HEARTBEAT_S), from a flag. Whatever is unknown is refused with a suggestion, and what
-is wrong is told with the place that it came from.
+(FOLKMOOT_RAFT_HEARTBEAT_S), from a flag. Errors name the source of the value. Unknown names are
+errors too, except in the environment, which deployments share with other tools.
 """
 
 from __future__ import annotations
@@ -18,14 +18,18 @@ import tomllib
 import types
 import typing
 from collections.abc import Callable, Iterator, Mapping
+from functools import cache
 from typing import Any
 
 import attrs
 
+from folkmoot.core import loggers
 from folkmoot.core.config import ClientConfig, Member, NodeConfig
-from folkmoot.core.errors import ConfigError
+from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.parsing import parse_boolean, parse_duration, parse_size
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable, parse_address
+from folkmoot.url import SCHEME, SECURE_SCHEME, addresses_of, check_secure
 
 DEFAULT = "default"
 HIDDEN = "(hidden)"
@@ -46,6 +50,21 @@ gives to the programs that it runs.
 _ENV_KUBERNETES = re.compile(
     r"(^|_)(SERVICE_(HOST|PORT)(_\w+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)$"
 )
+_CRITICAL_WORDS = frozenset(
+    {"URL", "URLS", "URI", "DSN", "TLS", "MTLS", "SSL", "CA", "CERT", "CERTS", "CERTIFICATE"}
+    | {"TOKEN", "PASSWORD", "SECURE", "INSECURE", "KEYRING", "ENCRYPTION", "AUDIT"}
+)
+_CRITICAL_PREFIXES = (
+    "URL",
+    "TEST_URL",
+    "CONFIG",
+    "TLS_",
+    "AUDIT_",
+    "ADMIN_",
+    "STORAGE_KEYRING",
+    "CLIENT_CLUSTER",
+)
+"""Variables that select the cluster or protect it. Ignoring a misspelling of one is unsafe."""
 _KEY_PARTS_MAX = 200
 # Closing quotes are optional so that the scan stays linear on unterminated strings.
 _STRING_OR_COMMENT = re.compile(
@@ -75,6 +94,15 @@ class Setting:
     def default(self) -> object:
         """The value where none is given."""
         return self.field.default
+
+    @property
+    def parser(self) -> Callable[[str], object] | None:
+        """The parser of a boolean, size or duration. A setting's name carries its unit."""
+        if self.kind is bool:
+            return parse_boolean
+        if self.kind is int and "bytes" in self.field.name:
+            return parse_size
+        return parse_duration if self.kind is float and self.path.endswith("_s") else None
 
     @property
     def is_secret(self) -> bool:
@@ -135,9 +163,19 @@ def from_document(text: str, source: str) -> dict[str, Given]:
     wrong."""
     _check_key_lengths(text, source)
     try:
-        return dict(_flatten(tomllib.loads(text), "", source))
+        return dict(_flatten(tomllib.loads(text.removeprefix("\ufeff")), "", source))
     except (ValueError, RecursionError) as error:  # also endless digits, and endless nesting
-        raise ConfigError(f"{source}: {error}") from None
+        raise ConfigError(f"{source}: {error}{_quoting_hint(text, error)}") from None
+
+
+def _quoting_hint(text: str, error: Exception) -> str:
+    """Suggest quotes if TOML rejected a bare value. The value is not shown: it may be a secret."""
+    if not isinstance(error, tomllib.TOMLDecodeError) or "overwrite" in str(error):
+        return ""
+    at = re.search(r"\(at line (\d+), column \d+\)$", str(error))
+    line = text.split("\n")[int(at[1]) - 1 if at else -1]
+    is_bare = re.match(r"[^=]+=\s*[\w./]", line)
+    return '; values such as "5s", "1GB", "on" and "host:port" need quotes' if is_bare else ""
 
 
 def _check_key_lengths(text: str, source: str) -> None:
@@ -167,7 +205,7 @@ def _flatten(table: Mapping[str, object], prefix: str, source: str) -> Iterator[
 
 
 def from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
-    """Read the FOLKMOOT_* variables. Raises ConfigError naming the one that is unknown or wrong."""
+    """Read the FOLKMOOT_* variables. Raises ConfigError for a bad value or an unsafe typo."""
     by_name = {setting.env: setting for setting in SETTINGS.values()}
     found = {}
     for name, text in sorted(environment.items()):
@@ -178,9 +216,33 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Given]:
             setting, origin = by_name[name], f"environment, {name}"
             found[setting.path] = Given(from_text(setting, text, origin), origin)
         elif not _ENV_KUBERNETES.search(rest):
-            known = [*by_name, *(ENV_PREFIX + other for other in ENV_OTHERS)]
-            raise ConfigError(f"environment: there is no setting {name}{_nearest(name, known)}")
+            _report_unknown(name)
     return found
+
+
+@cache  # one warning per process; errors are not cached
+def _report_unknown(name: str) -> None:
+    # Compare without the prefix, which makes all names look alike.
+    rest = name.removeprefix(ENV_PREFIX).upper()
+    known = {one.env.removeprefix(ENV_PREFIX) for one in SETTINGS.values()} | ENV_OTHERS
+    near = [one for one in sorted(known) if sorted(one) == sorted(rest)]  # swapped letters
+    near += difflib.get_close_matches(rest, known, n=1, cutoff=0.78 if len(rest) > 3 else 0.6)
+    words = _CRITICAL_WORDS.intersection(rest.split("_"))
+    if words & {"URL", "URLS", "URI", "DSN"}:
+        near.append("URL")
+    hint = f"; did you mean {ENV_PREFIX}{near[0]}?" if near else ""
+    if words or (near and near[0].startswith(_CRITICAL_PREFIXES)):
+        hint = hint or _nearest(name, (ENV_PREFIX + one for one in known))
+        raise ConfigError(
+            f"environment: there is no setting {name}{hint or '.'} It looks like a URL or security "
+            "setting, so correct or unset it."
+        )
+    loggers.general.warning(
+        "ignoring the unknown environment variable %s%s",
+        name,
+        hint,
+        extra={"folkmoot_event": "unknown_variable"},
+    )
 
 
 def from_assignments(assignments: typing.Iterable[str], flag: str) -> dict[str, Given]:
@@ -264,11 +326,7 @@ def _member(node_id: object, peer_address: Any, client_address: Any) -> Member:
 def from_text(setting: Setting, text: str, origin: str) -> object:
     """Make the value that a text of the environment or of a flag stands for."""
     value: object = text
-    if setting.kind is bool:
-        value = {"true": True, "1": True, "yes": True, "false": False, "0": False, "no": False}.get(
-            text.strip().lower(), text
-        )
-    elif setting.kind in (int, float):
+    if setting.kind in (int, float):
         value = _number(text, setting.kind)
     elif typing.get_origin(setting.kind) is tuple:
         try:
@@ -300,6 +358,13 @@ def _checked(setting: Setting, value: Any, origin: str) -> object:
     kind: Any = str if _optional(setting.kind) else setting.kind
     if typing.get_origin(kind) is tuple:
         return value if isinstance(value, tuple) else _members(value, origin)
+    if setting.parser is not None and isinstance(value, str):
+        try:
+            value = setting.parser(value)
+        except ValueError as error:
+            raise ConfigError(f"{setting.path} is {value!r}: {error} (from {origin})") from None
+    if isinstance(value, str) and setting.path.endswith(("_address", "listen")):
+        value = value.strip()
     fits = type(value) is kind or (kind is float and type(value) is int)
     if not fits and not (value is None and _optional(setting.kind)):
         shown = HIDDEN if setting.is_secret else repr(value)
@@ -349,7 +414,21 @@ def build(*sources: Mapping[str, Given]) -> Loaded:
     given = _defaults()
     for source in sources:
         given.update(source)
+    given["join.addresses"] = _join_addresses(given["join.addresses"], given["tls.directory"].value)
     return Loaded(_make(NodeConfig, given), _make(ClientConfig, given), given)
+
+
+def _join_addresses(given: Given, tls_directory: str) -> Given:
+    """Accept the same spellings as in a client's URL."""
+    url = ",".join(filter(None, map(str.strip, given.value.split(","))))
+    if not url:
+        return given
+    try:
+        check_secure(url, tls_directory)
+        addresses = addresses_of(url if url.startswith((SCHEME, SECURE_SCHEME)) else SCHEME + url)
+    except UsageError as error:
+        raise ConfigError(f"join.addresses: {error} (from {given.origin})") from None
+    return Given(",".join(addresses), given.origin)
 
 
 def client_from_environment(environment: Mapping[str, str]) -> ClientConfig:

@@ -5,8 +5,9 @@ which takes servers and shared directories. The address of a shared directory is
 absolute path.
 
 A mistyped address must not be mistaken for a directory: the program would run on a private cluster,
-where every lock is granted. Text that looks like an address is therefore refused, even if such a
-directory exists. A bare word may be a host name, so it creates a directory only as an argument of
+where every lock is granted. Text that looks like an address is therefore never a directory,
+even if one exists: HOST:PORT is a server, and the rest is refused.
+A bare word may be a host name, so it creates a directory only as an argument of
 `open()`, never from the environment or a setting. A `Path` is always a directory.
 """
 
@@ -47,6 +48,15 @@ _LIKE_AN_ADDRESS = re.compile(
 _OTHER_SCHEME = re.compile(r"^(folkmoots?:?/*|(?!file:)[a-z][a-z0-9+.-]*://+|//)", re.IGNORECASE)
 
 
+def with_scheme(url: str) -> str:
+    """Turn "host:port,host:port" into a URL. Return any other text unchanged."""
+    try:
+        hosts = [parse_address(part)[0] for part in url.split(",")]
+    except ConfigError:
+        return url
+    return SCHEME + url if all(map(_HOST.fullmatch, hosts)) else url
+
+
 def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
     """Return the addresses that `url` means, or the directory, or neither: memory.
 
@@ -58,7 +68,7 @@ def place_of(url: object, said: str) -> tuple[list[str] | None, str | None]:
         raise UsageError(f"{said}: {_ACCEPTED}")
     if url == MEMORY:
         return None, None
-    if url.startswith((SCHEME, SECURE_SCHEME, SHARED)):
+    if with_scheme(url).startswith((SCHEME, SECURE_SCHEME, SHARED)):
         return addresses_of(url), None
     path = os.path.splitdrive(url)[1]  # C:\data has a colon, where there are drives
     if _LIKE_AN_ADDRESS.match(path) or url != url.strip():
@@ -85,7 +95,7 @@ def shared_path(url: str) -> str | None:
 
 def is_ambiguous(url: object) -> bool:
     """Return whether a valid URL is a bare word that names no directory, and so may be a host."""
-    return isinstance(url, str) and not os.path.dirname(url) and not os.path.isdir(url)
+    return isinstance(url, str) and not os.path.dirname(with_scheme(url)) and not os.path.isdir(url)
 
 
 def is_suspicious_share(url: object) -> bool:
@@ -123,13 +133,14 @@ def check_secure(url: object, tls_directory: str) -> None:
 
 
 def addresses_of(url: str) -> list[str]:
-    """Return the addresses in "folkmoot://host:port,host:port".
+    """Return the addresses in "folkmoot://host:port,host:port". The scheme is optional.
 
     Raises UsageError for all else, also for a directory or memory: only programs can have these.
     """
     if (path := shared_path(url)) is not None:
         return [SHARED + path]
     _check_no_password(url)
+    url = with_scheme(url)
     if url.startswith(SECURE_SCHEME):
         url = SCHEME + url.removeprefix(SECURE_SCHEME)
     if not url.startswith(SCHEME):

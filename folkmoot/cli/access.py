@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from folkmoot.cli.argument_types import NAME, Whole
+from folkmoot.cli.argument_types import NAME, Days, Size
 from folkmoot.cli.exits import Absent, ExitCode
 from folkmoot.cli.options import CliCommand, CliGroup, Options
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import BadCommand, PermissionDenied, UsageError
 from folkmoot.core.state.policy import (
     ACTIONS,
     ALLOWS,
@@ -23,55 +24,47 @@ from folkmoot.core.state.policy import (
     Policy,
     Rule,
 )
+from folkmoot.core.state.rule_validation import check_rule, check_whole_name
 
 if TYPE_CHECKING:
     from folkmoot.cluster import Cluster
 
 _OFF = "the rules are off, so every client has full access; enable them with `folkmoot access on`"
-_UNITS = {"k": 10**3, "m": 10**6, "g": 10**9}
 
 
 def _identity(who: str) -> str:
     return who if "/" in who else CLIENT + who
 
 
-def _check_visible(context: click.Context, name: str) -> None:
-    """Reject a deny rule that would match nothing because of a stray character."""
-    if context.command.name == "deny" and (name != name.strip() or not name.isprintable()):
-        raise click.BadParameter(
-            f"{name!r} has an invisible character or surrounding space: remove it. If the name "
-            "comes from a file, check for Windows line endings or a byte order mark."
-        )
+@contextmanager
+def _as_bad_parameter() -> Iterator[None]:
+    try:
+        yield
+    except BadCommand as error:
+        raise click.BadParameter(str(error)) from None
 
 
 def _who(context: click.Context, parameter: click.Parameter, who: str) -> str:
-    _check_visible(context, who)
     return _identity(who)
 
 
+def _literal(context: click.Context, parameter: click.Parameter, what: str) -> str:
+    if not what:
+        raise click.BadParameter("the name is empty: use '*' for all resources.")
+    return EVERYTHING if what == "*" else what
+
+
 def _what(context: click.Context, parameter: click.Parameter, what: str) -> str:
-    _check_visible(context, what)
-    if what == "*":
-        return EVERYTHING
-    name = what.rstrip("/*")
-    if not name or "*" in what or name != what:
-        hint = "rules match prefixes only at '/', so add a rule for each resource"
-        if name and "*" not in name and what.startswith(name + "/"):
-            hint = f"use {name!r}, which covers every name below it"
-        raise click.BadParameter(f"{what!r} is neither '*' nor a whole name: {hint}.")
+    name = _literal(context, parameter, what)
+    with _as_bad_parameter():
+        check_whole_name(name)
     return name
 
 
 def _amount(context: click.Context, parameter: click.Parameter, text: str | None) -> int | None:
     if text is None or text == "none":
         return None if text is None else -1
-    word = text.lower().removesuffix("b")
-    digits, unit = (word[:-1], _UNITS[word[-1]]) if word[-1:] in _UNITS else (word, 1)
-    if not digits.isdecimal():
-        raise click.BadParameter(
-            f"{text!r} is not a valid amount: use a value such as 500, 10k, 64MB or none."
-        )
-    return int(digits) * unit
+    return Size(min=0).convert(text, parameter, context)
 
 
 WHO = click.argument("who", type=NAME, callback=_who)
@@ -83,6 +76,7 @@ class _Directory:
     """Asks the cluster's directory, each time within --timeout."""
 
     def __init__(self, cluster: Cluster, timeout_s: float) -> None:
+        self._cluster = cluster
         self._handle = cluster.client.directory
         self._timeout_s = timeout_s
 
@@ -92,6 +86,12 @@ class _Directory:
     async def ask(self, name: str, *args: object) -> Any:
         answer, _ = await self._handle.query(name, *args, timeout=self._timeout_s)
         return answer
+
+    async def has_resources(self, name: str) -> bool:
+        """Return whether a rule for this name covers any existing resource."""
+        if await self.ask("find", name):
+            return True
+        return bool(await self._cluster.resources(prefix=name + "/", timeout=self._timeout_s))
 
     async def policy(self) -> Policy:
         """Return the rules and the quotas."""
@@ -130,7 +130,14 @@ def access() -> None:
 def _set_rules(
     options: Options, who: str, what: str, actions: tuple[str, ...], allows: bool | None
 ) -> int:
+    with _as_bad_parameter():
+        check_rule(who, what, actions, allows)
+
     async def use(directory: _Directory) -> None:
+        is_unmatched = False
+        if allows is False and what != EVERYTHING:
+            with suppress(PermissionDenied):  # an administrator can be denied a name too
+                is_unmatched = not await directory.has_resources(what)
         replaced = await directory.do("set_rules", who, what, sorted(set(actions)), allows)
         if allows is None and not replaced:
             raise Absent(f"no such rule for {who}; list the rules with `folkmoot access ls`")
@@ -138,7 +145,14 @@ def _set_rules(
         policy = await directory.policy()
         rights = [one for one in ACTIONS if one in policy.by_rules(who).on(what)]
         text = f"{who} on {what or '*'}: {', '.join(rights) or 'nothing'}"
-        options.out.show({"who": who, "what": what or "*", "rights": rights}, text)
+        result = {"who": who, "what": what or "*", "rights": rights}
+        if is_unmatched:
+            result["warning"] = warning = (
+                f"no resource matches yet: this rule covers only {what!a} and names that start "
+                f"with {what + '/'!a}"
+            )
+            options.notice(warning)
+        options.out.show(result, text)
         if not policy.is_on:
             options.notice(_OFF)
 
@@ -174,7 +188,7 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
 
 @access.command(cls=CliCommand)
 @WHO
-@WHAT
+@click.argument("what", type=NAME, callback=_literal)
 @click.argument("actions", type=ACTION, nargs=-1, metavar="[ACTION]...")
 @click.pass_obj
 def remove(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int:
@@ -319,7 +333,7 @@ def token() -> None:
 @token.command(cls=CliCommand)
 @click.argument("name", type=NAME, callback=_who)
 @click.option(
-    "--days", type=Whole(1, 3650), default=365, help="Days until it expires.  [default 365]"
+    "--days", type=Days(1, 3650), default=365, help="Days until it expires.  [default 365]"
 )
 @click.pass_obj
 def issue(options: Options, name: str, days: int) -> int:

@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import difflib
 import math
 import os
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Any
 
 import click
 
+from folkmoot.core.parsing import parse_boolean, parse_duration, parse_size
+
+
+def _parse(parser: Callable[[str], object], value: object) -> Any:
+    try:
+        return parser(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise click.BadParameter(f"{value!r}: {error}.") from None
+
 
 class Number(click.FloatRange):
-    """A number within bounds; "nan" and "inf" are none."""
+    """A finite number of seconds within bounds, or a duration such as 5s."""
 
     name = "number"
 
@@ -21,7 +31,7 @@ class Number(click.FloatRange):
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
     ) -> float:
         """Return the number, or fail."""
-        number: float = super().convert(value, param, ctx)
+        number: float = super().convert(_parse(parse_duration, value), param, ctx)
         if not math.isfinite(number):
             self.fail(f"{value!r} is not a valid {self.name}.", param, ctx)
         return number
@@ -31,6 +41,36 @@ class Whole(click.IntRange):
     """A whole number within bounds."""
 
     name = "whole number"
+
+
+class Size(Whole):
+    """A whole number within bounds, or a size such as 1GB."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the amount, or fail."""
+        return int(super().convert(_parse(parse_size, value), param, ctx))
+
+
+class Days(Whole):
+    """A whole number of days within bounds, or a duration such as 30d."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the days, or fail."""
+        if isinstance(value, str) and value.strip()[-1:].isalpha():
+            with contextlib.suppress(ValueError):
+                days = parse_duration(value) / 86_400
+                if not days.is_integer():
+                    self.fail(f"{value!r} is not a whole number of days.", param, ctx)
+                value = int(days)
+        return int(super().convert(value, param, ctx))
+
+
+class Boolean(click.types.BoolParamType):
+    """The same spellings of true and false as in settings."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> bool:
+        """Return the value, or fail."""
+        return bool(_parse(parse_boolean, value))
 
 
 class Name(click.types.StringParamType):
@@ -113,6 +153,7 @@ def command_meant(word: str, commands: Collection[str]) -> str:
     return next(iter(difflib.get_close_matches(word, commands, n=1)), "")
 
 
+BOOLEAN = Boolean()
 NAME = Name()
 KEY = Key()
 SECONDS = Number(min=0, min_open=True)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import click
 
-from folkmoot.cli.argument_types import Number, Whole
+from folkmoot.cli.argument_types import Number, Size, Whole
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import CliCommand, Options
 
@@ -51,7 +51,7 @@ COLUMNS = {
 @click.option(
     "--bytes",
     "size_bytes",
-    type=Whole(0, 100_000),
+    type=Size(0, 100_000),
     default=100,
     metavar="N",
     help="Value size in bytes.  [default 100]",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 import click
 
-from folkmoot.cli.argument_types import NAME, Whole
+from folkmoot.cli.argument_types import NAME, Days
 from folkmoot.cli.options import CliCommand, CliGroup, Options
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def certs() -> None:
 @certs.command(cls=CliCommand)
 @click.option("--cluster", default="default", type=NAME, help="Cluster name.  [default 'default']")
 @click.option(
-    "--days", type=Whole(1, 36_500), default=3650, help="Days until it expires.  [default 3650]"
+    "--days", type=Days(1, 36_500), default=3650, help="Days until it expires.  [default 3650]"
 )
 @_directory
 @click.pass_obj
@@ -57,7 +57,7 @@ def init(options: Options, cluster: str, days: int, directory: Path) -> None:
 @click.argument("role", type=click.Choice(["node", "client"]))
 @click.argument("name", type=NAME)
 @click.option(
-    "--days", type=Whole(1, 3650), default=365, help="Days until it expires.  [default 365]"
+    "--days", type=Days(1, 3650), default=365, help="Days until it expires.  [default 365]"
 )
 @click.option(
     "--host",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import sys
 from collections.abc import Mapping
@@ -50,7 +51,7 @@ class Options:
 
         Raises ConfigError for a configuration that is wrong.
         """
-        from folkmoot.url import SECURE_SCHEME, check_secure
+        from folkmoot.url import SECURE_SCHEME, check_secure, with_scheme
 
         if self._url is None and os.environ.get(URL_VARIABLE) == "":
             self._url = ""  # click passes it over; but a cluster was to be named, and not just any
@@ -60,7 +61,7 @@ class Options:
             self._url = f"folkmoot://{listed}" if members else DEFAULT_URL
         if self._url.startswith(SECURE_SCHEME):  # also for commands that open no session
             check_secure(self._url, self.load().client.tls.directory)
-        return self._url
+        return with_scheme(self._url)
 
     @url.setter
     def url(self, url: str) -> None:
@@ -96,12 +97,15 @@ class Options:
         document: dict[str, Given] = {}
         if self.config is not None:
             try:
-                with open(self.config, encoding="utf-8") as file:
-                    document = config_sources.from_document(file.read(), self.config)
+                with open(self.config, "rb") as file:
+                    data = file.read()
+                is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # from PowerShell's `>`
+                text = io.TextIOWrapper(io.BytesIO(data), "utf-16" if is_utf16 else "utf-8").read()
+                document = config_sources.from_document(text, self.config)
             except OSError as error:
                 raise ConfigError(f"{self.config}: {error.strerror}") from None
             except UnicodeDecodeError as error:
-                raise ConfigError(f"{self.config}: {error}") from None
+                raise ConfigError(f"{self.config}: {error}; save the file as UTF-8") from None
             for name in ("data_dir", "storage.keyring", "tls.directory", "audit.directory"):
                 if (kept := document.get(name)) and kept.value:
                     path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)

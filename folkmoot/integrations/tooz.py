@@ -29,6 +29,7 @@ from folkmoot import (
     OperationTimeout,
     UsageError,
 )
+from folkmoot.core.parsing import parse_duration
 from folkmoot.integrations._url import find_url
 
 T = TypeVar("T")
@@ -76,8 +77,8 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._me = _text(member_id)
         self._member_id = self._me.encode()
         timeout = options.get("timeout", [MEMBERSHIP_S])
-        self._membership_s = float(options.get("membership_timeout", timeout)[-1])
-        self._wait_s = min(float(timeout[-1]), CONNECT_S)
+        self._membership_s = parse_duration(str(options.get("membership_timeout", timeout)[-1]))
+        self._wait_s = min(parse_duration(str(timeout[-1])), CONNECT_S)
         self._leading: dict[bytes, folkmoot.sync.Term[str]] = {}
         self._capabilities: dict[bytes, dict[str, Any] | None] = {}
         self._thread_grants = _ThreadGrants()

@@ -1,5 +1,7 @@
 """The default value codec: MessagePack, with looser limits than those of frames.
 
+Pure: no I/O, no clock, no randomness.
+
 Servers treat values as opaque bytes, so a value may contain NaN and nest more deeply than a frame.
 Data within the limits of frames takes the frame codec's fast path, and has the same encoding.
 """

@@ -1,5 +1,7 @@
 """cattrs hooks that delegate pydantic models to pydantic.
 
+Pure: no I/O, no clock, no randomness.
+
 pydantic is never imported here: a program that has a model has already imported it. Models are
 stored in their JSON form and by field name, because input and output aliases can differ.
 """

@@ -1,4 +1,7 @@
-"""The three-way merge behind `modify(keep_unknown=True)`, on plain data."""
+"""The three-way merge behind `modify(keep_unknown=True)`, on plain data.
+
+Pure: no I/O, no clock, no randomness.
+"""
 
 from __future__ import annotations
 

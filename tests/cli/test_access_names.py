@@ -14,7 +14,7 @@ def parse(command, *arguments):
 def test_a_stray_character_is_rejected_but_its_rule_can_be_removed(stray):
     for arguments in [("billing", stray.format("wages")), (stray.format("billing"), "wages")]:
         with pytest.raises(click.BadParameter, match="invisible character"):
-            parse(access.deny, *arguments)
+            access.deny.main(arguments, standalone_mode=False)
         assert parse(access.remove, *arguments)["what"] == arguments[1]
 
 

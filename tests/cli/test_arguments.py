@@ -79,7 +79,7 @@ def test_an_option_that_is_mistyped_is_no_value(words: list[str], said: str) -> 
     [
         (["status", "--timeout", "nan"], "'nan' is not a valid number"),
         (["status", "--timeout", "inf"], "'inf' is not a valid number"),
-        (["lock", "--grace", "soon", "l", "--", "true"], "'soon' is not a valid number"),
+        (["lock", "--grace", "soon", "l", "--", "true"], "'soon': expected a number of seconds"),
         (["counter", "c", "add", "one"], "'one' is not a valid whole number"),
         (["get", "m", "\udcff"], "'\\udcff' is not valid UTF-8"),
     ],
