@@ -23,6 +23,7 @@ from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._subscriptions import KEY, Filter
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.group_machine import GroupMachine
 from folkmoot.primitives.map_watch import MapChange
 
@@ -94,7 +95,7 @@ class Membership(Kept[V]):
         "for": "for name, value in (await group.members()).items():",
     }
 )
-class Group(Mapped[V], Generic[V]):
+class Group(Mapped[V], Watchable, Generic[V]):
     """Group membership with per-member values, messaging and work assignment.
 
     Create one with `cluster.group(name)`. A member is removed when its session ends, and rejoins

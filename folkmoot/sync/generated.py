@@ -1952,7 +1952,7 @@ class CounterMap(Map[int]):
         "for": "for name, value in group.members().items():",
     }
 )
-class Group(Proxy[_group.Group[V]], Generic[V]):
+class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
     """Group membership with per-member values, messaging and work assignment.
 
     Create one with `cluster.group(name)`. A member is removed when its session ends, and rejoins

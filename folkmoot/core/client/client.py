@@ -20,7 +20,7 @@ import random
 import secrets
 import weakref
 from collections import deque
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Coroutine, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self
 
@@ -464,6 +464,12 @@ class Client:
         self.collector, self.waiter_type = collector, waiter_type
         # Collected commands share the timeout of their transaction.
         self.default_timeout_s = None if collector else self.config.operation_timeout_s or None
+
+    def start_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a task that is cancelled when the client is left. It must not raise."""
+        self._check()
+        assert self._tasks is not None, "runs, and was never entered"
+        self._tasks.start_soon(function)
 
     def warn(self, text: str) -> None:
         """Log what goes wrong where no caller could be told."""
