@@ -56,6 +56,7 @@ from folkmoot.primitives._options import (
 from folkmoot.primitives._proxy import Args, Proxy
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_listing import Found, MapListing
 from folkmoot.primitives.map_machine import (
     ANY,
@@ -75,6 +76,7 @@ from folkmoot.primitives.map_types import (
     check_key,
 )
 from folkmoot.primitives.map_watch import MapChange, MapSource
+from folkmoot.primitives.views import VIEW_BYTES, MapView
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -133,7 +135,7 @@ DELETE = Deletion.DELETE
         "incr": "await cluster.counter(name).add(1)",
     }
 )
-class Map(Proxy, Generic[V]):
+class Map(Proxy, Watchable, Generic[V]):
     """A distributed map with string keys, versions, TTLs and watches.
 
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
@@ -476,12 +478,13 @@ class Map(Proxy, Generic[V]):
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
+        keep_unknown: bool = False,
     ) -> V | None:
         """Update a key with a function, retrying if another client writes it first.
 
         Calls from one client for the same key run one at a time. The TTL is preserved. The whole
-        value is rewritten, so stored fields that your class lacks are lost. If the function raises,
-        nothing is written.
+        value is rewritten, so stored fields that your class lacks are lost unless you pass
+        `keep_unknown=True`. If the function raises, nothing is written.
 
         Args:
             key: The key.
@@ -490,6 +493,7 @@ class Map(Proxy, Generic[V]):
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
 
         Returns:
             The new value, or `None` if the key was deleted.
@@ -503,7 +507,7 @@ class Map(Proxy, Generic[V]):
         async def compute(value: V | None) -> V | Deletion:
             return function(value)
 
-        return await self._modify(key, compute, attempts, fence, timeout)
+        return await self._modify(key, compute, attempts, fence, timeout, keep_unknown)
 
     async def _modify(
         self,
@@ -512,6 +516,7 @@ class Map(Proxy, Generic[V]):
         attempts: int,
         fence: Fence | None,
         timeout: Duration | None,
+        keep_unknown: bool = False,
     ) -> V | None:
         """Do what `modify` says, where the function cannot be called here: it is a thread's."""
         left = Deadline(timeout)
@@ -519,22 +524,25 @@ class Map(Proxy, Generic[V]):
         async with turn(self._resource, self._key(key), left):
             for failures in range(1, attempts + 1):
                 begun = anyio.current_time()
-                entry = await self.entry(key, timeout=left.seconds())
-                value = await compute(None if entry is None else entry.value)
-                if value is None and entry is not None and _is_mutable(entry.value):
+                found, _ = await self._read(MapMachine.entry, key, timeout=left.seconds())
+                stored, version = (None, 0) if found is None else found[:2]
+                old = None if stored is None else self._values.decode(key, stored)
+                value = await compute(old)
+                if value is None and _is_mutable(old):
                     what = "the function returned None: return the value, even if modified in place"
                     raise UsageError(f"{self!r}, key {key!r}: {what}")
                 if inspect.iscoroutine(value):
                     value.close()
                     what = "the function is async: modify() needs a regular function"
                     raise UsageError(f"{self!r}, key {key!r}: {what}")
-                version = 0 if entry is None else entry.version
                 rest = WriteOptions(fence=fence, timeout=left.seconds())
                 try:
                     if isinstance(value, Deletion):
                         await self._try(MapMachine.delete, key, version, **rest)
                         return None
                     data = self._values.encode(key, value)
+                    if keep_unknown and stored is not None:
+                        data = self._values.keep_unknown(key, stored, data)
                     await self._change(MapMachine.set, key, data, KEEP, version, **rest)
                 except ConditionFailed:
                     await back_off(self._resource, failures, begun, left)
@@ -765,6 +773,22 @@ class Map(Proxy, Generic[V]):
         where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
         source = MapSource(self._resource, where, self._values)
         return Watch(self._resource, source, initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[V]:
+        """Keep a live local copy of the map, which is read without I/O.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return MapView(self.watch(prefix=prefix), max_bytes, timeout)
 
     def __repr__(self) -> str:
         kind = self._resource.type_name.replace("_", " ").title().replace(" ", "")

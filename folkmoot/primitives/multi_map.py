@@ -18,6 +18,7 @@ from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._old_servers import lacks_query
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_watch import MapChange
 from folkmoot.primitives.multi_map_machine import MultiMapMachine
 
@@ -35,7 +36,7 @@ _BETWEEN = "\0"
         "set": "await m.put(key, value)",
     }
 )
-class MultiMap(Mapped[V], Generic[V]):
+class MultiMap(Mapped[V], Watchable, Generic[V]):
     """A map from string keys to sets of values.
 
     Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
@@ -248,6 +249,6 @@ def pair_key(key: str, essence: bytes) -> str:
 
 def _checked(key: str) -> str:
     """Return the key. Raises UsageError where it cannot be one."""
-    if type(key) is not str or _BETWEEN in key:
+    if not isinstance(key, str) or _BETWEEN in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")
     return key

@@ -23,9 +23,11 @@ from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._old_servers import lacks_query
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchEvent
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_types import Range
 from folkmoot.primitives.map_watch import MapChange, MapSource
 from folkmoot.primitives.registry_machine import RegistryMachine
+from folkmoot.primitives.views import VIEW_BYTES, MapView
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -75,7 +77,7 @@ class Registration(Kept[Instance]):
         "discover": 'await registry.instances("api")',
     }
 )
-class Registry(Mapped[Instance]):
+class Registry(Mapped[Instance], Watchable):
     """A service discovery registry.
 
     Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
@@ -217,6 +219,23 @@ class Registry(Mapped[Instance]):
         source = MapSource(self._resource, where, self._map._values)  # noqa: SLF001 - of the kit
         return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer)
 
+    def cached(
+        self, service: str = "", *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[Instance]:
+        """Keep a live local copy of the instances, which is read without I/O.
+
+        Args:
+            service: The service name. An empty string includes all services.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block. It has the keys of `watch()`, and
+            includes unhealthy instances.
+        """
+        return MapView(self.watch(service), max_bytes, timeout)
+
 
 class _Service(Range):
     """The instances of one service: not those of "api/v2" for "api"."""
@@ -241,7 +260,7 @@ def _instances(values: list[object], *, unhealthy: bool) -> list[Instance]:
 
 
 def _prefix(service: str) -> str:
-    if type(service) is not str or not service:
+    if not isinstance(service, str) or not service:
         raise UsageError(f"service {service!r}: the name must be a non-empty string")
     return service + "/"
 

@@ -15,8 +15,10 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_machine import KEEP
 from folkmoot.primitives.map_watch import MapChange
+from folkmoot.primitives.views import VIEW_BYTES, SetView
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -32,7 +34,7 @@ if TYPE_CHECKING:
         "update": "await s.add_many(elements)",
     }
 )
-class Set(Mapped[bytes]):
+class Set(Mapped[bytes], Watchable):
     """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
 
     def __init__(self, resource: ResourceHandle) -> None:
@@ -184,3 +186,19 @@ class Set(Mapped[bytes]):
             the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
         """
         return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> SetView:
+        """Keep a live local copy of the set, which is read without I/O.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return SetView(self.watch(prefix=prefix), max_bytes, timeout)

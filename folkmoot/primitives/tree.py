@@ -20,6 +20,7 @@ from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._subscriptions import EVERYTHING
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_listing import EVENTS
 from folkmoot.primitives.map_machine import MINE, NOBODY
 from folkmoot.primitives.map_types import Entry
@@ -43,7 +44,7 @@ V = TypeVar("V")
         "ensure_path": "await tree.create(path, value, parents=True)",
     }
 )
-class Tree(Mapped[V], Generic[V]):
+class Tree(Mapped[V], Watchable, Generic[V]):
     """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
 
     async def create(
@@ -296,6 +297,6 @@ def _checked(path: str) -> str:
     """Return the path. Raises UsageError where it cannot be one."""
     if path == "/":
         raise UsageError('path "/": the root is not a node; list its children with children()')
-    if type(path) is not str or path[:1] != "/" or "" in path.split("/")[1:]:
+    if not isinstance(path, str) or path[:1] != "/" or "" in path.split("/")[1:]:
         raise UsageError(f'path {path!r}: write "/a/b", with no "/" at the end')
     return path

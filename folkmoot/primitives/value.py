@@ -14,9 +14,11 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import Fence, ReadOptions, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map import MODIFY_ATTEMPTS, Deletion
 from folkmoot.primitives.map_types import Entry
 from folkmoot.primitives.map_watch import MapChange
+from folkmoot.primitives.views import VIEW_BYTES, ValueView
 
 V = TypeVar("V")
 
@@ -29,7 +31,7 @@ V = TypeVar("V")
         "compare_and_set": "await value.replace(new, if_value=old)",
     }
 )
-class Value(Mapped[V], Generic[V]):
+class Value(Mapped[V], Watchable, Generic[V]):
     """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
     async def get(self, **options: Unpack[ReadOptions]) -> V | None:
@@ -138,6 +140,7 @@ class Value(Mapped[V], Generic[V]):
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
+        keep_unknown: bool = False,
     ) -> V | None:
         """Update the value with a function, retrying on conflict. See `Map.modify()`.
 
@@ -146,6 +149,7 @@ class Value(Mapped[V], Generic[V]):
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
 
         Returns:
             The new value, or `None` if it was deleted.
@@ -153,7 +157,9 @@ class Value(Mapped[V], Generic[V]):
         Raises:
             ConditionFailed: Every attempt conflicted with another writer.
         """
-        return await self._map.modify("", function, attempts=attempts, fence=fence, timeout=timeout)
+        return await self._map.modify(
+            "", function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
+        )
 
     async def delete(self, **options: Unpack[WriteOptions]) -> bool:
         """Delete the value.
@@ -188,3 +194,18 @@ class Value(Mapped[V], Generic[V]):
             value is unset.
         """
         return self._map.watch(key="", initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> ValueView[V]:
+        """Keep a live local copy of the value, which is read without I/O.
+
+        Args:
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return ValueView(self.watch(), max_bytes, timeout)
