@@ -226,7 +226,7 @@ def _report_unknown(name: str) -> None:
     rest = name.removeprefix(ENV_PREFIX).upper()
     known = {one.env.removeprefix(ENV_PREFIX) for one in SETTINGS.values()} | ENV_OTHERS
     near = [one for one in sorted(known) if sorted(one) == sorted(rest)]  # swapped letters
-    near += difflib.get_close_matches(rest, known, n=1, cutoff=0.78 if len(rest) > 3 else 0.6)
+    near += difflib.get_close_matches(rest, known, n=1, cutoff=0.78 if len(rest) > 3 else 0.65)
     words = _CRITICAL_WORDS.intersection(rest.split("_"))
     if words & {"URL", "URLS", "URI", "DSN"}:
         near.append("URL")

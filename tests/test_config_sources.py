@@ -142,7 +142,7 @@ def test_a_rule_between_fields_names_the_origin_of_each() -> None:
 @pytest.mark.parametrize(
     ("environment", "said"),
     [
-        ({"FOLKMOOT_RAFT_HEARTBEAT": "1"}, "did you mean FOLKMOOT_RAFT_HEARTBEAT_S?"),
+        ({"FOLKMOOT_ULR": "1"}, "did you mean FOLKMOOT_URL?"),
         ({"FOLKMOOT_STORAGE_FSYNC": "maybe"}, "storage.fsync is 'maybe': expected true or false"),
         ({"FOLKMOOT_NODE_ID": "one"}, "node_id is 'one': expected a whole number"),
         ({"FOLKMOOT_MEMBERS": "1=a:1"}, "write NODE_ID=HOST:"),

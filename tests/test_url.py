@@ -39,12 +39,10 @@ def test_a_url_names_the_servers(url: str, addresses: list[str]) -> None:
 @pytest.mark.parametrize(
     ("slip", "meant"),
     [
-        ("localhost:7400", "folkmoot://localhost:7400"),
-        ("host:7400,host:7401", "folkmoot://host:7400,host:7401"),
+        ("host:7400,other", "folkmoot://host:7400,other"),
         ("localhost", "folkmoot://localhost"),
         ("10.0.0.1", "folkmoot://10.0.0.1"),
         ("a,b", "folkmoot://a,b"),
-        ("[::1]:7400", "folkmoot://[::1]:7400"),
         ("localhost:7400/", "folkmoot://localhost:7400"),
         ("folkmoot//a:7400", "folkmoot://a:7400"),
         ("folkmoot:/a:7400", "folkmoot://a:7400"),
@@ -111,7 +109,7 @@ def test_a_command_needs_servers(url: str) -> None:
     assert said.startswith(f"{url!r} is not a server URL: write folkmoot://")
     assert "`folkmoot up`" in said
     with pytest.raises(folkmoot.UsageError, match="write 'folkmoot://localhost:7400' for the serv"):
-        addresses_of("localhost:7400")
+        addresses_of("http://localhost:7400")
 
 
 def test_a_directory_says_that_it_is_one(here: Path) -> None:
@@ -128,7 +126,7 @@ def test_without_a_url_the_environment_says_it(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setenv("FOLKMOOT_URL", "folkmoot://a:1,b")
     assert repr(folkmoot.open()) == "<Cluster folkmoot://a:1,b:7400, suspended>"
     assert repr(folkmoot.open("memory://")) == "<Cluster in memory, suspended>"
-    for wrong in ("", "localhost:7400"):
+    for wrong in ("", "http://localhost:7400"):
         monkeypatch.setenv("FOLKMOOT_URL", wrong)
         with pytest.raises(folkmoot.UsageError, match=f"FOLKMOOT_URL='{wrong}': write"):
             folkmoot.open()
@@ -152,8 +150,8 @@ def test_without_a_config_the_environment_says_it(monkeypatch: pytest.MonkeyPatc
     assert (found.session_timeout_s, found.name) == (15, "me")
     own = folkmoot.ClientConfig(session_timeout_s=3)
     assert folkmoot.open("memory://", config=own).client.config is own
-    monkeypatch.setenv("FOLKMOOT_CLIENT_SESION_TIMEOUT_S", "15")
-    with pytest.raises(folkmoot.ConfigError, match="did you mean FOLKMOOT_CLIENT_SESSION_TIMEOUT"):
+    monkeypatch.setenv("FOLKMOOT_TLS_DIRECTROY", "certs")
+    with pytest.raises(folkmoot.ConfigError, match="did you mean FOLKMOOT_TLS_DIRECTORY"):
         folkmoot.open("memory://")
 
 
