@@ -18,9 +18,9 @@ from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
 
-from folkmoot.core.errors import RemoteProtocolError, UsageError
+from folkmoot.core.errors import UsageError
+from folkmoot.primitives._plain_values import unpack_value
 from folkmoot.stored_values import choose_codec
-from folkmoot.transport.codec import unpack
 
 Codec = Literal["msgpack", "json", "bytes"]
 Type = Literal["text", "int", "json", "bytes"]
@@ -193,8 +193,8 @@ _NONE = object()
 
 def _from_msgpack(data: bytes) -> object:
     try:
-        return unpack(data)
-    except RemoteProtocolError:
+        return unpack_value(data)
+    except ValueError:
         return _NONE
 
 

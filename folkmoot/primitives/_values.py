@@ -26,8 +26,9 @@ from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVa
 
 import attrs
 
-from folkmoot.core.errors import FolkmootError, RemoteProtocolError, TooLarge, UsageError
-from folkmoot.transport.codec import pack, unpack
+from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
+from folkmoot.primitives._plain_values import json_default, pack_value, unpack_value
+from folkmoot.primitives._unknown_fields import restore_unknown
 
 V = TypeVar("V")
 
@@ -119,7 +120,7 @@ class Values(Generic[V]):
         where: The prefix for error messages, such as `"map 'users', key"`.
     """
 
-    __slots__ = ("_decode", "_encode", "_essence", "_limit", "_where", "name")
+    __slots__ = ("_decode", "_encode", "_essence", "_limit", "_merge", "_where", "name")
 
     def __init__(
         self,
@@ -129,7 +130,7 @@ class Values(Generic[V]):
         bytes_max: Callable[[], int],
         where: str = "value",
     ) -> None:
-        self.name, self._encode, self._decode, self._essence = _functions(type, codec)
+        self.name, self._encode, self._decode, self._essence, self._merge = _functions(type, codec)
         self._limit = bytes_max
         self._where = where
 
@@ -203,6 +204,22 @@ class Values(Generic[V]):
         except Exception:  # noqa: BLE001 - whatever a codec raises
             return data
 
+    def keep_unknown(self, key: str, stored: bytes, data: bytes) -> bytes:
+        """Return `data` with the fields of `stored` that the type does not declare.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            stored: The encoded value that is being replaced.
+            data: The encoded new value.
+
+        Raises:
+            UsageError: The fields cannot be kept.
+        """
+        try:
+            return self._merge(stored, data)
+        except Exception as error:
+            raise UsageError(f"{self._at(key)}: cannot keep unknown fields: {error}") from error
+
     def has_other_forms(self, data: bytes) -> bool:
         """Return whether an equal value could have a different encoding.
 
@@ -226,6 +243,7 @@ class _Functions(NamedTuple):
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     essence: Callable[[bytes], bytes]
+    merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
 
 
 def _functions(kind: object, codec: Any) -> _Functions:
@@ -235,14 +253,14 @@ def _functions(kind: object, codec: Any) -> _Functions:
             raise UsageError(f'codec="bytes" stores bytes, not {_type_name(kind)}')
         return _Functions("bytes", _same_bytes, _same_bytes, _same_bytes)
     if codec == "msgpack":
-        name, encode, decode = "msgpack", pack, _from_msgpack
+        name, encode, decode = "msgpack", pack_value, unpack_value
     elif codec == "json":
         name, encode, decode = "json", _to_json, _from_json
     elif callable(getattr(codec, "encode", None)) and callable(getattr(codec, "decode", None)):
         if kind is not None:
             raise UsageError("give either type= or a codec of your own, not both")
         name, encode, decode = type(codec).__name__, codec.encode, codec.decode
-        return _Functions(name, encode, decode, lambda data: encode(decode(data)))
+        return _Functions(name, encode, decode, lambda data: encode(decode(data)), _cannot_merge)
     else:
         raise UsageError(
             f'codec={codec!r}: "msgpack", "json", "bytes" or an object with encode and decode'
@@ -277,7 +295,15 @@ def _structured(
     def essence(data: bytes) -> bytes:
         return encode(_in_order(structure.essence(decode(data))))
 
-    return _Functions(f"{name} of {_type_name(kind)}", encode_structure, decode_structure, essence)
+    def rewrite(data: object) -> object:
+        return decode(encode(structure.take_apart(structure.put_together(data))))
+
+    def merge(stored: bytes, data: bytes) -> bytes:
+        return encode(restore_unknown(decode(stored), decode(data), rewrite))
+
+    return _Functions(
+        f"{name} of {_type_name(kind)}", encode_structure, decode_structure, essence, merge
+    )
 
 
 def _in_order(data: Any) -> Any:
@@ -298,16 +324,15 @@ def _same_bytes(value: bytes) -> bytes:
     return value
 
 
-def _from_msgpack(data: bytes) -> object:
-    try:
-        return unpack(data)
-    except RemoteProtocolError as error:
-        raise ValueError(str(error)) from error
+def _cannot_merge(stored: bytes, data: bytes) -> NoReturn:
+    raise ValueError("a custom codec hides them; use type=, or omit keep_unknown")
 
 
 def _to_json(value: object) -> bytes:
     # Sorted keys: equal values are equal bytes, which replace(if_value=) compares.
-    text = json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True)
+    text = json.dumps(
+        value, ensure_ascii=False, allow_nan=False, sort_keys=True, default=json_default
+    )
     return text.encode()
 
 

@@ -535,7 +535,7 @@ class ResourceHandle:
         """
         if self.target.deleted:
             raise self._deleted()
-        integer(at_least, "at_least", 0)
+        at_least = integer(at_least, "at_least", 0)
         timeout_s = self.client.default_timeout_s if timeout is None else seconds(timeout)
         name = name_of(operation, "query", self.machine)
         if type(consistency) is not Consistency:

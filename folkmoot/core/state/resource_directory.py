@@ -528,9 +528,14 @@ class Directory(PolicyCommands):
             )
         if version == EXISTING:
             version = resource.version
-        if resource.config == config and resource.version == version:
+        held: Mapping[str, object] = resource.config
+        if resource.machine.folkmoot_is_configured:
+            # Configured settings include defaults, so compare only the requested ones.
+            held = resource.machine.folkmoot_config()
+            config = {**held, **config}
+        if held == config and resource.version == version:
             return resource, None
-        return resource, _difference(resource, version, config)
+        return resource, _difference(resource, held, version, config)
 
     def make(
         self,
@@ -776,20 +781,22 @@ def deleted(resource_id: int) -> ResourceDeleted:
     )
 
 
-def _difference(resource: Resource, version: int, config: Mapping[str, object]) -> str:
+def _difference(
+    resource: Resource, held: Mapping[str, object], version: int, config: Mapping[str, object]
+) -> str:
     found: list[str] = []
     if resource.version != version:
         found.append(f"version is {resource.version}, not {version}")
-    for key in sorted({*resource.config, *config}, key=str):
+    for key in sorted({*held, *config}, key=str):
         if len(found) >= DIFFERENCES_MAX:
             found.append("and more")
             break
         if key not in config:
-            found.append(f"{key} is {resource.config[key]!r}, and was not asked for")
-        elif key not in resource.config:
+            found.append(f"{key} is {held[key]!r}, and was not asked for")
+        elif key not in held:
             found.append(f"{key} is not set, and {config[key]!r} was asked for")
-        elif resource.config[key] != config[key]:
-            found.append(f"{key} is {resource.config[key]!r}, not {config[key]!r}")
+        elif held[key] != config[key]:
+            found.append(f"{key} is {held[key]!r}, not {config[key]!r}")
     return f"{resource.type_name} {resource.name!r} exists: " + "; ".join(found)
 
 
@@ -800,7 +807,9 @@ def _row(resource: Resource) -> Row:
         number,
         resource.type_name,
         resource.version,
-        resource.config,
+        resource.machine.folkmoot_config()
+        if resource.machine.folkmoot_is_configured
+        else resource.config,
         len(resource.sessions),
     )
     return row if fault is None else (*row, str(fault))
