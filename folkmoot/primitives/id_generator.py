@@ -78,7 +78,8 @@ class IdGenerator(Proxy):
         Raises:
             UsageError: `size` is below 1 or above the maximum block size.
         """
-        if integer(size, "size", 1) > BLOCK_MAX:
+        size = integer(size, "size", 1)
+        if size > BLOCK_MAX:
             raise UsageError(f"block({size}): the maximum block size is {BLOCK_MAX}")
         last = await self._counter.add(size, **options)
         return range(last - size + 1, last + 1)

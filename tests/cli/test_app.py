@@ -176,7 +176,7 @@ def test_wrong_usage_exits_with_2_and_no_traceback(
         (["--json", "lock", "l", "--", "no-such-command"], "command_not_found"),
         (["--json", "lock", "l", "--", "/etc/passwd"], "command_not_executable"),
         (["--json", "status", "--url", "folkmoot://127.0.0.1:1"], "connection_lost"),
-        (["--json", "status", "--url", "127.0.0.1:1"], "usage"),
+        (["--json", "status", "--url", "http://127.0.0.1:1"], "usage"),
         (["--json", "log", "inspect", "/nowhere"], "usage"),
     ],
 )

@@ -23,7 +23,7 @@ def check_rule(who: str, name: str, actions: object, allows: bool | None) -> Non
     """
     if allows is not False:
         return
-    for text in who, name:
+    for text in who, who.partition("/")[2], name:
         if text != text.strip() or not text.isprintable() or _BLANK.search(text):
             raise BadCommand(
                 f"{text!a:.70} has an invisible character or surrounding space: remove it. Check "
