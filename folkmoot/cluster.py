@@ -52,6 +52,7 @@ from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
 from folkmoot.primitives._proxy import Proxy
+from folkmoot.primitives._values import ResourceCodec
 from folkmoot.primitives.barrier import Barrier
 from folkmoot.primitives.counter import Counter
 from folkmoot.primitives.counter_map import CounterMap
@@ -292,19 +293,20 @@ class Cluster:
 
     @overload
     def map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Map[Any]: ...
     @overload
-    def map(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Map[V]: ...
-    def map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Map[Any]:
+    def map(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Map[V]: ...
+    def map(self, name: str, type: Any = None, *, codec: Any = None) -> Map[Any]:
         """Return the named key-value map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return Map(self._builtin(name, "map"), type, codec=codec)
+        resource = self._builtin(name, "map")
+        return Map(resource, type, codec=_bound(resource, codec))
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
         """Return the named distributed lock.
@@ -337,21 +339,22 @@ class Cluster:
 
     @overload
     def election(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Election[Any]: ...
     @overload
     def election(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> Election[V]: ...
-    def election(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Election[Any]:
+    def election(self, name: str, type: Any = None, *, codec: Any = None) -> Election[Any]:
         """Return the named leader election.
 
         Args:
             name: The resource's name.
             type: The type of the values that candidates publish.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return Election(self._builtin(name, "election"), type, codec=codec)
+        resource = self._builtin(name, "election")
+        return Election(resource, type, codec=_bound(resource, codec))
 
     def counter(self, name: str, *, bounds: tuple[int | None, int | None] | None = None) -> Counter:
         """Return the named counter.
@@ -397,103 +400,109 @@ class Cluster:
 
     @overload
     def value(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Value[Any]: ...
     @overload
-    def value(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Value[V]: ...
-    def value(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Value[Any]:
+    def value(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Value[V]: ...
+    def value(self, name: str, type: Any = None, *, codec: Any = None) -> Value[Any]:
         """Return the named single value.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return Value(self._builtin(name, "value"), type, codec=codec)
+        resource = self._builtin(name, "value")
+        return Value(resource, type, codec=_bound(resource, codec))
 
     @overload
     def sorted_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> SortedMap[Any]: ...
     @overload
     def sorted_map(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> SortedMap[V]: ...
-    def sorted_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> SortedMap[Any]:
+    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None) -> SortedMap[Any]:
         """Return the named sorted map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return SortedMap(self._builtin(name, "sorted_map"), type, codec=codec)
+        resource = self._builtin(name, "sorted_map")
+        return SortedMap(resource, type, codec=_bound(resource, codec))
 
     @overload
     def multi_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> MultiMap[Any]: ...
     @overload
     def multi_map(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> MultiMap[V]: ...
-    def multi_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> MultiMap[Any]:
+    def multi_map(self, name: str, type: Any = None, *, codec: Any = None) -> MultiMap[Any]:
         """Return the named multimap, which stores a set of values for each key.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return MultiMap(self._builtin(name, "multi_map"), type, codec=codec)
+        resource = self._builtin(name, "multi_map")
+        return MultiMap(resource, type, codec=_bound(resource, codec))
 
     @overload
     def list(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> List[Any]: ...
     @overload
-    def list(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> List[V]: ...
-    def list(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> List[Any]:
+    def list(self, name: str, type: type[V], *, codec: CodecName | None = None) -> List[V]: ...
+    def list(self, name: str, type: Any = None, *, codec: Any = None) -> List[Any]:
         """Return the named list.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return List(self._builtin(name, "list"), type, codec=codec)
+        resource = self._builtin(name, "list")
+        return List(resource, type, codec=_bound(resource, codec))
 
     @overload
     def tree(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Tree[Any]: ...
     @overload
-    def tree(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Tree[V]: ...
-    def tree(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Tree[Any]:
+    def tree(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Tree[V]: ...
+    def tree(self, name: str, type: Any = None, *, codec: Any = None) -> Tree[Any]:
         """Return the named tree, which stores values at paths such as `"/a/b"`.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return Tree(self._builtin(name, "tree"), type, codec=codec)
+        resource = self._builtin(name, "tree")
+        return Tree(resource, type, codec=_bound(resource, codec))
 
     @overload
     def group(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Group[Any]: ...
     @overload
-    def group(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Group[V]: ...
-    def group(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Group[Any]:
+    def group(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Group[V]: ...
+    def group(self, name: str, type: Any = None, *, codec: Any = None) -> Group[Any]:
         """Return the named membership group.
 
         Args:
             name: The resource's name.
             type: The type of the values that members publish.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
-        return Group(self._builtin(name, "group"), type, codec=codec)
+        resource = self._builtin(name, "group")
+        return Group(resource, type, codec=_bound(resource, codec))
 
     def set(self, name: str) -> Set:
         """Return the named set of strings.
@@ -548,7 +557,7 @@ class Cluster:
         name: str,
         type: None = None,
         *,
-        codec: CodecName | Codec[Any] = "msgpack",
+        codec: CodecName | Codec[Any] | None = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -559,7 +568,7 @@ class Cluster:
         name: str,
         type: type[V],
         *,
-        codec: CodecName = "msgpack",
+        codec: CodecName | None = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -569,7 +578,7 @@ class Cluster:
         name: str,
         type: Any = None,
         *,
-        codec: Any = "msgpack",
+        codec: Any = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -579,7 +588,7 @@ class Cluster:
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             size: Maximum number of items. The default is 100,000.
             attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
                 retries forever.
@@ -588,7 +597,7 @@ class Cluster:
         """
         config = Queue.configuration(size, attempts)
         resource = self._builtin(name, "queue", config=config)
-        return Queue(resource, type, codec=codec, retry_delay=retry_delay)
+        return Queue(resource, type, codec=_bound(resource, codec), retry_delay=retry_delay)
 
     def schedule(
         self,
@@ -626,7 +635,7 @@ class Cluster:
         name: str,
         type: None = None,
         *,
-        codec: CodecName | Codec[Any] = "msgpack",
+        codec: CodecName | Codec[Any] | None = None,
         **retention: Unpack[TopicRetention],
     ) -> Topic[Any]: ...
     @overload
@@ -635,7 +644,7 @@ class Cluster:
         name: str,
         type: type[V],
         *,
-        codec: CodecName = "msgpack",
+        codec: CodecName | None = None,
         **retention: Unpack[TopicRetention],
     ) -> Topic[V]: ...
     def topic(
@@ -643,7 +652,7 @@ class Cluster:
         name: str,
         type: Any = None,
         *,
-        codec: Any = "msgpack",
+        codec: Any = None,
         **retention: Unpack[TopicRetention],
     ) -> Topic[Any]:
         """Return the named publish/subscribe topic.
@@ -651,11 +660,12 @@ class Cluster:
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
         """
         config = Topic.configuration(**retention)
-        return Topic(self._builtin(name, "topic", config=config), type, codec=codec)
+        resource = self._builtin(name, "topic", config=config)
+        return Topic(resource, type, codec=_bound(resource, codec))
 
     def locks(
         self,
@@ -922,6 +932,39 @@ class Cluster:
                     directory.send(Directory.choice_over, 0).abandon()
         return True
 
+    async def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
+        """Return a resource's recorded codec, without creating the resource.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
+        """
+        from folkmoot.stored_values import describe_stored
+
+        info = await describe_stored(self._client, name, timeout=timeout)
+        return None if info is None else info.codec
+
+    async def set_codec(
+        self, name: str, codec: str | None, *, timeout: Duration | None = None
+    ) -> None:
+        """Record the codec of a resource's existing values. They are not checked or converted.
+
+        Args:
+            name: The resource's name.
+            codec: `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` removes the record.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            UsageError: The resource does not exist, or has no choice of codec.
+            BadCommand: The cluster is below feature level 3.
+        """
+        from folkmoot.stored_values import record_codec
+
+        await record_codec(self._client, name, codec, timeout=timeout)
+
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
         """Reserve this client's locks, permits and leaderships for a replacement process.
 
@@ -1010,6 +1053,11 @@ class Cluster:
         else:
             where = f"in {self._data_dir}" if self._data_dir else "in memory"
         return f"<Cluster {where}, {self.state.value}>"
+
+
+def _bound(resource: ResourceHandle, codec: object) -> Any:
+    """Return the `codec=` for a proxy that keeps and follows the resource's record."""
+    return ResourceCodec(resource.target, codec)
 
 
 def _described(

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from folkmoot.core.errors import BadCommand
+from folkmoot.core.errors import BadCommand, CommandError
 
 CODEC_LEVEL = 3
 """The feature level that adds the record."""
@@ -35,6 +35,12 @@ TYPES_WITH_CODEC = frozenset(
     }
 )
 _NAME = re.compile(r"[a-z0-9_.-]{0,32}")
+
+
+class CodecMismatch(CommandError):
+    """A command assumed the wrong record, which is in `data`. The client encodes it again."""
+
+    code = "folkmoot.codec_mismatch"
 
 
 class CodecClaim(NamedTuple):

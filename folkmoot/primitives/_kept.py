@@ -16,6 +16,7 @@ import anyio
 from folkmoot.core import real_time
 from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline
 from folkmoot.core.client.resource import Call
+from folkmoot.core.codec_record import CodecMismatch
 from folkmoot.core.errors import (
     ClosedError,
     ConditionFailed,
@@ -27,7 +28,7 @@ from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.session.retry import retry_delay
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives._modify_turns import turn
-from folkmoot.primitives._values import Values
+from folkmoot.primitives._values import Encoded, Values
 from folkmoot.primitives.group_machine import GroupMachine
 
 if TYPE_CHECKING:
@@ -54,8 +55,9 @@ class Kept(Generic[V]):
         """The name under which it is listed. A generated name is available after entering."""
         self._resource = resource
         self._values = values
-        self._value, self._data = value, values.encode(name, value)
+        self._value, self._data = value, Encoded(values, values.encode(name, value))
         """What the next session is to say: the last that has been applied, or may be."""
+        resource.target.codec.pending = None  # it is not sent until the block is entered
         self._request = 0
         self._timeout = timeout
         """So long it waits for a name that another has."""
@@ -96,7 +98,7 @@ class Kept(Generic[V]):
             before, value = (self._value, self._data), change(self._value)
             data = self._values.encode(self.name, value)
             call = self._resource.send(GroupMachine.join, self.name, data, self._request)
-            self._value, self._data, member.needs_undo = value, data, True
+            self._value, self._data, member.needs_undo = value, Encoded(self._values, data), True
             try:
                 await call.wait(left.seconds())
             except BaseException as error:
@@ -152,7 +154,7 @@ class Kept(Generic[V]):
 
     def _args(self) -> tuple[str, bytes, int]:
         """What `join` is sent with."""
-        return self.name, self._data, self._request
+        return self.name, self._data.to_send(), self._request
 
     def __repr__(self) -> str:
         return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"
@@ -220,7 +222,7 @@ class _Rejoin(Call[Any]):
         elif not isinstance(self.error, SessionEnded | ClosedError):
             delay_s = retry_delay(self.error, self._attempt, None, client.random.random())
             client.expire_after(self, delay_s or 0.0)
-            if not self._attempt:
+            if not self._attempt and self.error.code != CodecMismatch.code:
                 client.warn(
                     f"{self._member.key!r} has lost its session and cannot join "
                     f"{self.resource.type_name} {self.resource.name!r} again: {self.error}; "

@@ -2,10 +2,10 @@
 
 Pure: no I/O, no clock, no randomness. Only clients do this: to the servers a value is opaque bytes.
 
-A codec is chosen when a proxy is made, and the same one has to be chosen wherever a resource is
-used; the bytes do not say how they were made, and name no classes:
+A proxy uses the codec that it was given, or else follows the resource's record
+(core/codec_record.py). The bytes do not say how they were made, and name no classes:
 
-    nothing given       plain data, as msgpack: None, bool, int, float, str, bytes, list, dict
+    codec="msgpack"     plain data, as msgpack: None, bool, int, float, str, bytes, list, dict
     type=User           an attrs class or a dataclass, or any type made of these, as the msgpack
                         data of its fields: through cattrs, which is imported only then
     codec="bytes"       bytes, as they are
@@ -22,11 +22,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 import attrs
 
+from folkmoot.core.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
+from folkmoot.core.session.codec_state import CodecState, Encoding
+from folkmoot.core.session.resources import Target
 from folkmoot.primitives._plain_values import json_default, pack_value, unpack_value
 from folkmoot.primitives._unknown_fields import restore_unknown
 
@@ -68,6 +72,14 @@ class PreEncoded:
     def decode(self, data: bytes, /) -> bytes:
         """Return the bytes unchanged."""
         return data
+
+
+class ResourceCodec(NamedTuple):
+    """A `codec=` argument that is bound to a resource's record."""
+
+    target: Target
+    explicit: Any
+    """None to follow the record."""
 
 
 SMALL_BYTES = 64
@@ -120,7 +132,7 @@ class Values(Generic[V]):
         where: The prefix for error messages, such as `"map 'users', key"`.
     """
 
-    __slots__ = ("_decode", "_encode", "_essence", "_limit", "_merge", "_where", "name")
+    __slots__ = ("_codecs", "_derive_key", "_limit", "_state", "_where")
 
     def __init__(
         self,
@@ -130,9 +142,23 @@ class Values(Generic[V]):
         bytes_max: Callable[[], int],
         where: str = "value",
     ) -> None:
-        self.name, self._encode, self._decode, self._essence, self._merge = _functions(type, codec)
+        given: Any = codec
+        if isinstance(given, ResourceCodec):
+            self._codecs, self._state = _Codecs(type, given.explicit), given.target.codec
+            if self._codecs.record:
+                given.target.declare_codec(self._codecs.record)
+        else:
+            self._codecs, self._state = _Codecs(type, given), CodecState()
+            self._state.is_settled = True
+        self._derive_key: Callable[[str, bytes], str] | None = None
+        """Recomputes a command's first argument, if that depends on the essence of its value."""
         self._limit = bytes_max
         self._where = where
+
+    @property
+    def name(self) -> str:
+        """The codec and type in use, for messages."""
+        return self._codecs[self._state.followed].name
 
     def encode(self, key: str, value: V) -> bytes:
         """Return the encoded value.
@@ -146,7 +172,7 @@ class Values(Generic[V]):
             TooLarge: The result exceeds the size limit.
         """
         try:
-            data = self._encode(value)
+            data = self._codecs[self._state.followed].encode(value)
         except Exception as error:
             what = f"codec {self.name} cannot encode this {type(value).__name__}: {error}"
             others = ""
@@ -161,6 +187,8 @@ class Values(Generic[V]):
                 f"{self._at(key)}: a value of {len(data)} bytes; "
                 f"{self._limit()} are allowed (value_bytes_max)"
             )
+        if not self._state.is_settled:
+            self._announce(self._state.followed, data)
         return data
 
     def decode(self, key: str, data: bytes) -> V:
@@ -174,7 +202,7 @@ class Values(Generic[V]):
             DecodeError: The bytes cannot be decoded.
         """
         try:
-            return cast("V", self._decode(data))
+            return cast("V", self._codecs[self._state.followed].decode(data))
         except Exception as error:
             what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
             raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
@@ -200,7 +228,7 @@ class Values(Generic[V]):
             data: The encoded bytes.
         """
         try:
-            return self._essence(data)
+            return self._codecs[self._state.followed].essence(data)
         except Exception:  # noqa: BLE001 - whatever a codec raises
             return data
 
@@ -216,7 +244,7 @@ class Values(Generic[V]):
             UsageError: The fields cannot be kept.
         """
         try:
-            return self._merge(stored, data)
+            return self._codecs[self._state.followed].merge(stored, data)
         except Exception as error:
             raise UsageError(f"{self._at(key)}: cannot keep unknown fields: {error}") from error
 
@@ -227,9 +255,50 @@ class Values(Generic[V]):
             data: The encoded bytes.
         """
         try:
-            return type(self._decode(data)) not in _OF_ONE_FORM
+            return type(self._codecs[self._state.followed].decode(data)) not in _OF_ONE_FORM
         except Exception:  # noqa: BLE001 - whatever a codec raises
             return False
+
+    def _announce(self, codec: str, data: bytes) -> None:
+        """Tell the next command how its values were encoded."""
+        if self._codecs.follows:
+            self._state.pending = Encoding(codec, partial(self._convert_args, codec, data))
+        else:
+            self._state.pending = Encoding(self._codecs.record, None)
+
+    def _convert_args(
+        self, source: str, data: bytes, args: tuple[Any, ...], codec: str
+    ) -> tuple[Any, ...]:
+        converted = self._convert([*args], source, codec)
+        if self._derive_key is not None:
+            essence = self._codecs[codec].essence(self._convert(data, source, codec))
+            converted[0] = self._derive_key(args[0], essence)
+        return tuple(converted)
+
+    def _convert(self, argument: Any, source: str, codec: str) -> Any:
+        """Return an argument with all its encoded values, which are its bytes, in another codec."""
+        if source == codec or not self._codecs.follows:
+            return argument
+        if isinstance(argument, list | tuple):
+            return [self._convert(one, source, codec) for one in argument]
+        if isinstance(argument, dict):
+            return {key: self._convert(one, source, codec) for key, one in argument.items()}
+        if type(argument) is not bytes:
+            return argument
+        where = self._where.removesuffix(", key")
+        try:
+            data = self._codecs[codec].encode(self._codecs[source].decode(argument))
+        except Exception as error:
+            raise UsageError(
+                f"{where}: the recorded codec, {codec}, cannot encode this value: {error}; "
+                "to store other types, pass type= or codec="
+            ) from error
+        if len(data) > self._limit():
+            raise TooLarge(
+                f"{where}: a value of {len(data)} bytes in {codec}; "
+                f"{self._limit()} are allowed (value_bytes_max)"
+            )
+        return data
 
     def _at(self, key: str) -> str:
         return f"{self._where} {key!r}" if key else self._where
@@ -238,12 +307,60 @@ class Values(Generic[V]):
         return f"<values of {self.name}>"
 
 
+class Encoded:
+    """A freshly encoded value to keep across an `await`, during which the codec may change."""
+
+    __slots__ = ("_codec", "_data", "_values")
+
+    def __init__(self, values: Values[Any], data: bytes) -> None:
+        self._values, self._data = values, data
+        self._codec = values._state.followed  # noqa: SLF001 - of this module
+
+    def current(self) -> bytes:
+        """Return the bytes in the codec that is now in use."""
+        values = self._values
+        data: bytes = values._convert(self._data, self._codec, values._state.followed)  # noqa: SLF001
+        return data
+
+    def to_send(self) -> bytes:
+        """Return the bytes for the next command, which converts them if necessary."""
+        self._values._announce(self._codec, self._data)  # noqa: SLF001 - of this module
+        return self._data
+
+
 class _Functions(NamedTuple):
     name: str
     encode: Callable[[Any], bytes]
     decode: Callable[[bytes], Any]
     essence: Callable[[bytes], bytes]
     merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
+
+
+class _Codecs(dict[str, _Functions]):
+    """A proxy's functions for each codec that the record may call for."""
+
+    def __init__(self, kind: object, explicit: Any) -> None:
+        self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if explicit is None else explicit)
+        self._kind = kind
+        self.follows = explicit is None
+        self.record = ""
+        """What an explicit codec records. Raw access is to values of any codec, so it has none."""
+        if isinstance(explicit, PreEncoded):
+            self.record = explicit.name
+        elif explicit not in (None, "bytes"):
+            self.record = next((one for one in BUILT_IN_CODECS if one == explicit), CUSTOM_CODEC)
+
+    def __missing__(self, codec: str) -> _Functions:
+        try:
+            self[codec] = _functions(self._kind, codec) if self.follows else self[DEFAULT_CODEC]
+        except UsageError as error:
+            fail = partial(_unusable, f"{error}; pass codec= to override the recorded codec")
+            self[codec] = _Functions(codec, fail, fail, fail)
+        return self[codec]
+
+
+def _unusable(reason: str, value: object) -> NoReturn:
+    raise TypeError(reason)
 
 
 def _functions(kind: object, codec: Any) -> _Functions:

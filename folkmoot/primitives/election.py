@@ -49,7 +49,7 @@ from folkmoot.primitives._guarded_grant import (
 from folkmoot.primitives._held import held_words
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
-from folkmoot.primitives._values import Codec, CodecName, Values
+from folkmoot.primitives._values import Codec, CodecName, Encoded, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
 from folkmoot.primitives.election_machine import (
     CANDIDATES,
@@ -283,8 +283,11 @@ class Election(Proxy, Generic[V]):
         """
         data, rank = _encode(self._values, value), integer(priority, "priority")
         resource, claim = self._resource, Claim(self._resource, self._words)
+        encoded = Encoded(self._values, data)
         await Acquisition(claim, timeout).obtain(
-            lambda ms: resource.send(ElectionMachine.campaign, claim.key, data, rank, ms)
+            lambda ms: resource.send(
+                ElectionMachine.campaign, claim.key, data and encoded.to_send(), rank, ms
+            )
         )
         return Term(claim, self._values)
 

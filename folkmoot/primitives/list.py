@@ -21,7 +21,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._comparisons import expected_bytes
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
-from folkmoot.primitives._values import Codec, CodecName, Values
+from folkmoot.primitives._values import Codec, CodecName, Encoded, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
 from folkmoot.primitives.list_machine import ListMachine
 
@@ -192,8 +192,9 @@ class List(Proxy, Generic[V]):
         """
         data, left = self._values.encode("", value), Deadline(options.get("timeout"))
         data = expected_bytes(self._values, data, self._read_stored)
+        wanted = Encoded(self._values, data)
         while not await self._write(ListMachine.remove, data, **options):
-            found = await self._find_other_form(data, timeout=left.seconds())
+            found = await self._find_other_form(wanted.current(), timeout=left.seconds())
             if found is None:
                 return False
             data, options["timeout"] = found[1], left.seconds()
@@ -243,7 +244,11 @@ class List(Proxy, Generic[V]):
             The index of the first match, or `None`.
         """
         data, left = self._values.encode("", value), Deadline(options.get("timeout"))
+        wanted = Encoded(self._values, data)
         position, _ = await self._read(ListMachine.index, data, **options)
+        while wanted.current() != data:  # the response revealed a different codec
+            data, options["timeout"] = wanted.current(), left.seconds()
+            position, _ = await self._read(ListMachine.index, data, **options)
         if position is not None:
             return position
         options["timeout"] = left.seconds()

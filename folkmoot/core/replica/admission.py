@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group
 from folkmoot.core.client_frames import DIRECTORY, encode_commands
+from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, claim_in, without_claim
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.resource_directory import TOGETHER
@@ -42,13 +43,29 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
 
     Where there are none this server need not check the frame again when it applies it.
     """
+    level = level_of(state.levels, PROGRAM)
+    if level < CODEC_LEVEL:
+        group = _without_codecs(group)
     found = doubts(group.decoded, state, members)
-    if level_of(state.levels, PROGRAM) < PROGRAM_LEVEL:
+    if level < PROGRAM_LEVEL:
         found |= _premature(group.decoded, state, found)
     if not found:
         group.is_checked = True
         return group
     instead = {at: _instead(group.decoded[at], error) for at, error in found.items() if error}
+    return marked(group, instead) if instead else group
+
+
+def _without_codecs(group: Group) -> Group:
+    """Drop codec claims and refuse `set_codec`, which some member may not understand."""
+    instead: dict[int, list[object]] = {}
+    for position, operation in enumerate(group.decoded):
+        reference = operation[0]
+        if type(reference) is list and CODEC_KEY in reference[3]:
+            instead[position] = [[*reference[:3], without_claim(reference[3])], *operation[1:]]
+        elif reference == DIRECTORY and operation[1] == "set_codec":
+            text = f"'set_codec' needs feature level {CODEC_LEVEL}. Upgrade all members first."
+            instead[position] = _instead(operation, BadCommand(text))
     return marked(group, instead) if instead else group
 
 
@@ -163,11 +180,14 @@ def _judge_by_name(
     directory: Directory, members: MemberTypes, reference: list[Any], name: str, args: list[object]
 ) -> None:
     resource_name, type_name, version, config = reference
+    if CODEC_KEY in config:
+        claim_in(config)
+        config = without_claim(config)
     directory.types.check(resource_name, type_name, version, config)
     command = directory.types.command(resource_name, type_name, name)
     command.check(args)
     members.check_call(type_name, command, args)
-    _check_made(directory, members, *reference)
+    _check_made(directory, members, resource_name, type_name, version, config)
 
 
 def _is_judged(
@@ -192,6 +212,8 @@ def _is_judged(
     members.check_call(resource.type_name, command, args)
     if resource is directory.itself and name == "open":
         directory.types.check(*args)
+        if CODEC_KEY in args[3]:
+            raise BadCommand(f"'open' takes no {CODEC_KEY}: send it with a command by name")
         _check_made(directory, members, *args)
     return True
 

@@ -16,6 +16,8 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.errors import (
     CommandError,
     RemoteProtocolError,
@@ -84,11 +86,19 @@ class EventChain:
             for resource_id, kind, payload in decoded:
                 target = self._targets.of(resource_id)
                 if target is None:
-                    continue  # its last holder has let it go
+                    if resource_id == DIRECTORY and kind == CODEC_KEY:
+                        self._codec_changed(payload, index)
+                    continue  # otherwise its last holder has let it go
                 if kind == DELETED and payload is None:
                     self._targets.deleted(resource_id, target)
                 new.append(Event(target, index, UNESCAPED.get(kind, kind), payload))
         return count, size_bytes
+
+    def _codec_changed(self, payload: object, index: int) -> None:
+        if type(payload) is not list or tuple(map(type, payload)) != (int, str):
+            raise RemoteProtocolError("a codec event is [resource id, record]")
+        if (target := self._targets.of(payload[0])) is not None:
+            target.codec.learn(payload[1], index)
 
 
 def end_of_resource(kind: str, payload: object, index: int, subject: str) -> CommandError:

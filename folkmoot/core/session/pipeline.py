@@ -23,7 +23,14 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, ClassVar
 
-from folkmoot.core.client_frames import DIRECTORY, PART_BYTES, commands_frame, weigh_operation
+from folkmoot.core.client_frames import (
+    DIRECTORY,
+    PART_BYTES,
+    commands_frame,
+    pack_resource,
+    weigh_operation,
+)
+from folkmoot.core.codec_record import CodecClaim, CodecMismatch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     FolkmootError,
@@ -57,6 +64,7 @@ class SentOperation:
         "answered",
         "body",
         "by_name",
+        "claim",
         "error",
         "fenced",
         "index",
@@ -81,6 +89,8 @@ class SentOperation:
         """Bytes that it counts for in a frame beside its own, as it consists of many parts."""
         self.fenced = fence is not None
         self.by_name = False
+        self.claim: CodecClaim | None = None
+        """The codec of a command's values, if the servers may have to check or record it."""
         self.resource_id = 0
         """The id that its target had when it was sent."""
         self.answered = False
@@ -97,13 +107,20 @@ class SentOperation:
         """Take the answer; return the resource's id if it came along, else 0."""
         found = 0
         if self.by_name:
-            if type(value) is not list or len(value) != 3 or type(value[0]) is not int:
+            if type(value) is not list or len(value) not in (3, 4) or type(value[0]) is not int:
                 raise RemoteProtocolError(
                     f"{self.target!r}: an answer by name must be [id, value, note]"
                 )
             if value[0] < 0:  # servers would refuse every frame that names it
                 raise RemoteProtocolError(f"{self.target!r}: resource id {value[0]} is below zero")
-            found, value, self.note = value
+            found, value, self.note, *record = value
+            target = self.target
+            if record:
+                target.codec.learn(record[0], index)
+            if (record and record[0]) or self.claim is not None:
+                target.codec.is_settled = not target.is_left
+        elif self.claim is not None:
+            self.target.codec.is_settled = self.target.known
         self.value = value
         self.index = index
         self.answered = True
@@ -113,6 +130,8 @@ class SentOperation:
         """Take an error as the answer."""
         if self.by_name:
             self.target.is_refused = not self.target.known
+            if self.claim is not None and error.code == CodecMismatch.code:
+                self.target.codec.learn(getattr(error, "data", None), index)
         elif type(error) is ResourceDeleted and self.target.id != DIRECTORY:
             self.target.deleted |= self.resource_id == self.target.id
         reword(error, self.target.type_name, self.target.name)
@@ -288,6 +307,8 @@ class Pipeline:
         for command in islice(self.outbox.values(), most):
             target = command.target
             head, by_name = target.head(fenced=command.fenced), not target.known
+            if command.claim is not None:
+                head, by_name = target.head_with_claim(command.claim, fenced=command.fenced)
             if command.keeps_place:
                 if self._may_be_recreated(target):
                     head, by_name = target.head_by_name(), True
@@ -340,8 +361,11 @@ class Pipeline:
         size_bytes = sum(one.size_bytes for one in behind)
         if begin == 0 and len(behind) <= most and (size_bytes <= bytes_left or not self.in_flight):
             for command in behind[len(taken) :]:
-                head = command.target.head(fenced=command.fenced)
-                command.by_name, command.head_bytes = not command.target.known, len(head)
+                target = command.target
+                head, by_name = target.head(fenced=command.fenced), not target.known
+                if command.claim is not None:
+                    head, by_name = target.head_with_claim(command.claim, fenced=command.fenced)
+                command.by_name, command.head_bytes = by_name, len(head)
                 command.resource_id = command.target.id
                 if command.by_name:
                     command.target.named_by = command.number
@@ -352,6 +376,15 @@ class Pipeline:
             command.body = command.body[command.head_bytes :]
             command.head_bytes = 0
         del taken[begin:]
+
+    def drop_codec_claims(self) -> None:
+        """Prepare unanswered commands for an older server, which would take claims for settings."""
+        for command in self.in_flight:
+            if command.by_name:
+                head = pack_resource(command.target.by_name, fenced=command.fenced)
+                self.flight_bytes += len(head) - command.head_bytes
+                command.body = head + command.body[command.head_bytes :]
+                command.head_bytes = len(head)
 
     def resume(self) -> None:
         """Another connection carries the session: what has no answer must be sent again."""

@@ -32,7 +32,7 @@ from folkmoot.core.types import Consistency
 class Query(SentOperation):
     """One read."""
 
-    __slots__ = ("after", "at_least", "consistency", "number")
+    __slots__ = ("after", "asks_codec", "at_least", "consistency", "number")
 
     def __init__(
         self,
@@ -45,12 +45,15 @@ class Query(SentOperation):
         super().__init__(target, name, args)
         self.consistency = consistency
         self.at_least = at_least
+        self.asks_codec = False
+        """Whether the answer is [value, codec record] instead of the bare value."""
         self.number = 0
         self.after = 0
         """How many commands had been issued before it; counts for sequential reads only."""
 
     def head(self) -> bytes:
-        """What goes before `body`. By name or not, the answer to a read is the bare value."""
+        """What goes before `body`."""
+        self.asks_codec = self.target.codec.is_supported and not self.target.known
         self.resource_id = self.target.id
         return self.target.head(fenced=False)
 
@@ -179,10 +182,15 @@ class Reads:
         try:
             for query, value in zip(queries, values, strict=False):
                 error = failed.get(answered)
-                if error is None:
-                    query.succeed(value, index)
-                else:
+                if error is not None:
                     query.fail(error, index)
+                elif not query.asks_codec:
+                    query.succeed(value, index)
+                elif type(value) is list and len(value) == 2:
+                    query.target.codec.learn(value[1], index)
+                    query.succeed(value[0], index)
+                else:
+                    raise RemoteProtocolError(f"{query.target!r}: expected [value, codec record]")
                 answered += 1
         finally:
             done.extend(queries[:answered])

@@ -13,8 +13,14 @@ from collections.abc import Container, Mapping
 from typing import Any
 
 from folkmoot.core.client_frames import DIRECTORY, pack_resource
+from folkmoot.core.codec_record import CODEC_KEY, DEFAULT_CODEC, TYPES_WITH_CODEC, CodecClaim
 from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.core.session.codec_state import CodecState
 from folkmoot.core.types import integer
+
+CODEC_HINTS_MAX = 1024
+"""The number of dropped resources whose codec is remembered."""
+_CLAIM_BYTES_MAX = 64
 
 
 def check_name(name: object, bytes_max: int) -> None:
@@ -38,6 +44,7 @@ class Target:
     __slots__ = (
         "_heads",
         "by_name",
+        "codec",
         "config",
         "deleted",
         "head_bytes_max",
@@ -71,6 +78,7 @@ class Target:
         """
         self.owner: Any = None
         """Whatever the driver keeps here to find its own object again."""
+        self.codec = CodecState()
         self.configure(type_version, config)
 
     def configure(self, type_version: int, config: Mapping[str, Any]) -> None:
@@ -78,11 +86,23 @@ class Target:
         self.type_version = type_version
         self.config = dict(config)
         self.by_name = [self.name, self.type_name, type_version, self.config]
-        self._heads: tuple[bytes, bytes] | None = self._make_heads(self.by_name)
+        self._heads: tuple[bytes, bytes] | None = self._make_heads(self._reference())
         """What stands before its operations; None: to be made."""
         self.head_bytes_max = len(self._heads[0])
         """How long that is at most: by name."""
+        if self.type_name in TYPES_WITH_CODEC:
+            self.head_bytes_max += _CLAIM_BYTES_MAX
         self.is_refused = False
+
+    def support_codecs(self, is_supported: bool) -> None:
+        """Note whether the connected server accepts codec claims."""
+        if self.type_name in TYPES_WITH_CODEC:
+            self.codec.is_supported, self._heads = is_supported, None
+
+    def declare_codec(self, name: str) -> None:
+        """Note a proxy's explicit codec."""
+        if name != self.codec.declared:
+            self.codec.declared, self._heads = name, None
 
     def learn(self, resource_id: int) -> None:
         """From now on operations name the id."""
@@ -95,23 +115,41 @@ class Target:
         leaves, and the id would then say that somebody had deleted it.
         """
         self.is_left, self.known, self._heads = True, False, None
+        self.codec.is_settled = False
 
     def forget(self) -> None:
         """The session that learned the id has ended: the next operation opens it anew, by name."""
         if self.name:
-            self.known = False
+            self.known = self.codec.is_settled = False
             self.id = 0
             self._heads = None  # of thousands, when their session ends
 
     def head(self, *, fenced: bool) -> bytes:
         """What stands before a packed operation in its array."""
         if self._heads is None:
-            self._heads = self._make_heads(self.id if self.known else self.by_name)
+            self._heads = self._make_heads(self.id if self.known else self._reference())
         return self._heads[fenced]
 
     def head_by_name(self) -> bytes:
         """The head of an unfenced operation that must not rely on the id."""
-        return pack_resource(self.by_name)
+        return pack_resource(self._reference())
+
+    def head_with_claim(self, claim: CodecClaim, *, fenced: bool) -> tuple[bytes, bool]:
+        """Return the head of a command that has a codec claim, and whether it is by name."""
+        codec = self.codec
+        holds = codec.is_settled and (not claim.follows or claim.codec == codec.followed)
+        if holds or not codec.is_supported:
+            return self.head(fenced=fenced), not self.known
+        claim = CodecClaim(claim.codec, claim.follows, self.id if self.known else 0)
+        return pack_resource(self._reference(claim), fenced=fenced), True
+
+    def _reference(self, claim: CodecClaim | None = None) -> object:
+        """Return `by_name`, with a claim if the server accepts one."""
+        if not self.codec.is_supported:
+            return self.by_name
+        if claim is None and self.codec.declared:
+            claim = CodecClaim(self.codec.declared)
+        return [*self.by_name[:3], {**self.config, CODEC_KEY: None if claim is None else [*claim]}]
 
     @staticmethod
     def _make_heads(named: object) -> tuple[bytes, bytes]:
@@ -140,6 +178,15 @@ class Targets:
         self._by_name: dict[tuple[str, str], Target] = {}
         self._by_id: dict[int, Target] = {}
         self._open: dict[int, Target] = {}
+        self._supports_codecs = False
+        self._codec_hints: dict[str, str] = {}
+
+    def support_codecs(self, is_supported: bool) -> None:
+        """Note whether the connected server accepts codec claims."""
+        if is_supported != self._supports_codecs:
+            self._supports_codecs = is_supported
+            for target in self._by_name.values():
+                target.support_codecs(is_supported)
 
     def make(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> Target:
         """Make a target for a new holder. Raises UsageError for what names no type."""
@@ -147,6 +194,11 @@ class Targets:
             raise UsageError(f"{name!r} is of type {type_name!r}: a type is called by its name")
         integer(version, "type_version", 1)
         target = Target(name, type_name, version, config)
+        if self._supports_codecs and type_name in TYPES_WITH_CODEC:
+            target.support_codecs(True)
+            if earlier := self._by_name.get((name, type_name)):
+                self._remember_codec(earlier)
+            target.codec.hint = self._codec_hints.pop(name, "")
         self._by_name[name, type_name] = target
         return target
 
@@ -176,7 +228,17 @@ class Targets:
         if self._by_name.get(key) is not target:
             return False
         del self._by_name[key]
+        if target.codec.is_supported:
+            self._remember_codec(target)
         return target.known and not target.deleted
+
+    def _remember_codec(self, target: Target) -> None:
+        """Save a program that creates a proxy for each call a rejected write each time."""
+        hints, codec = self._codec_hints, target.codec.hint or target.codec.followed
+        if codec != DEFAULT_CODEC:
+            hints[target.name] = codec
+            if len(hints) > CODEC_HINTS_MAX:
+                del hints[next(iter(hints))]
 
     def stays_open(self, target: Target) -> None:
         """The resource of a target that was dropped could not be closed yet."""

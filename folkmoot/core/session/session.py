@@ -35,6 +35,7 @@ from random import Random
 from typing import Any
 
 from folkmoot.core.client_frames import STOOD_STILL, UNSERVED, FrameType, decode
+from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import ClientConfig, with_told_limits
 from folkmoot.core.errors import (
     ClosedError,
@@ -329,6 +330,9 @@ class SessionClient:
             limits = with_told_limits(self.traffic.limits, told)
         except ConfigError as error:
             raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
+        self.traffic.targets.support_codecs(CODEC_KEY in told)
+        if CODEC_KEY not in told:
+            self.traffic.pipeline.drop_codec_claims()
         self.traffic.keep_to(limits, self._effects)
         self.signs.keep_to(limits)
 

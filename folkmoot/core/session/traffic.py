@@ -117,6 +117,8 @@ class Traffic:
     def too_large(self, operation: SentOperation) -> TooLarge | None:
         """Say what is wrong with an operation that does not fit into a frame, if it does not."""
         size_bytes = len(operation.body) + len(operation.target.head(fenced=operation.fenced))
+        if operation.claim is not None:
+            size_bytes = len(operation.body) + operation.target.head_bytes_max
         frame_bytes_max = self.limits.frame_bytes_max
         if operation.parts > parts_max(frame_bytes_max):
             return TooLarge(

@@ -80,7 +80,7 @@ class Authorizer:
             return
         if action in ("read", "create") and type(first) is str:
             self._check_name(identity, None, first, may_create)
-        elif action == "delete" and type(first) is int:
+        elif action in ("delete", "write") and type(first) is int:
             self._check_resource(identity, action, self._directory.resources.get(first))
         elif not self._policy.allows(identity, "admin"):
             raise denied(identity, "admin", EVERYTHING)

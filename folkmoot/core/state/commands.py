@@ -27,6 +27,7 @@ from typing import Any
 
 from folkmoot.core.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Group
 from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
+from folkmoot.core.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -220,6 +221,10 @@ class CommandRunner:
         Notes all answers but the last; returns that, and about how large all are.
         """
         if operation[0] != DIRECTORY or operation[1] != TOGETHER:
+            if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
+                # Not in `_reach`, which must not reject the commands of an accepted transaction.
+                self._context.resource = self._directory.itself
+                self._directory.check_claim(self._context, operation[0], {})
             return self._reach(session, operation)
         count, marker = operation[2][0], self._context.index
         operations = [*islice(behind, count)]
@@ -301,7 +306,10 @@ class CommandRunner:
             raise KnownFault(name.fault)  # it was to be created, and its type may be unknown here
         resource, note = directory.resolve(*reference)
         directory.check_open(resource, session)
-        existing = resource is not None
+        existing, record = resource is not None, None
+        if CODEC_KEY in reference[3]:
+            claim = claim_in(reference[3])
+            record = directory.codecs.after(context.identity, reference[0], resource, claim)
         if resource is None:
             resource = directory.make(context, *reference)
         else:
@@ -311,8 +319,12 @@ class CommandRunner:
         context.name_retained()
         if not existing:
             directory.add(resource)
+        answer = [resource.id, value, note]
+        if record is not None:
+            directory.codecs.set(context, resource, record)
+            answer.append(record)
         directory.mark_open(resource, session.id)
-        return [resource.id, value, note], size_bytes + 24
+        return answer, size_bytes + 24
 
     def _failed(self, error: BaseException, operation: list[object]) -> tuple[list[object], int]:
         """Make the answer of a command that raised: a machine's refusal, or its resource's end.

@@ -61,6 +61,8 @@ class Resource:
     sessions: set[int] = attrs.field(factory=set, repr=False)
     writers: tuple[str, ...] = ()
     """The other identities for whose quotas its bytes count."""
+    codec: str = ""
+    """The recorded codec of its values, if any (core/codec_record.py)."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
@@ -88,9 +90,14 @@ class Resource:
     def restored(cls, identity: list[Any], machine: Machine) -> Resource:
         """Make the one that `identity` described."""
         resource_id, name, type_name, version, config, users = identity
+        codec = ""
+        if type(users) is dict:
+            users, codec = users["users"], users["codec"]
+            if type(codec) is not str:
+                raise TypeError(f"codec {codec!r:.80}")
         creator, *writers = users if type(users) is list else [users]
         fields = resource_id, name, type_name, version, config, creator, machine
-        return cls(*fields, writers=tuple(writers))
+        return cls(*fields, writers=tuple(writers), codec=codec)
 
     def give_up(self, fault: Fault) -> None:
         """Be broken from now on."""
@@ -145,7 +152,9 @@ class Resource:
 
     def identity(self) -> list[object]:
         """Return what it is and whose, as a record begins with it."""
-        users = [self.creator, *self.writers] if self.writers else self.creator
+        users: object = [self.creator, *self.writers] if self.writers else self.creator
+        if self.codec:  # a further field would make it the record of a broken resource
+            users = {"users": users, "codec": self.codec}
         return [self.id, self.name, self.type_name, self.version, self.config, users]
 
     @property

@@ -26,6 +26,7 @@ from typing import Annotated, Any, TypeVar
 
 from folkmoot.core.audit import DENIED
 from folkmoot.core.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
+from folkmoot.core.codec_record import CODEC_KEY, check_codec_name, claim_in, without_claim
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -41,6 +42,7 @@ from folkmoot.core.levels import Shapes
 from folkmoot.core.sorted_keys import SortedKeys
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state.authorizer import Authorizer
+from folkmoot.core.state.codecs import CodecRecords
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
@@ -139,6 +141,7 @@ class Directory(PolicyCommands):
         self.types = ResourceTypes(registry, limits)
         self.authorizer = Authorizer(self, sessions)
         self.quotas = Quotas(self, sessions, changes)
+        self.codecs = CodecRecords(self.itself, sessions, changes)
         self._limits = limits
         self._sessions = sessions
         self._deadlines = deadlines
@@ -211,6 +214,18 @@ class Directory(PolicyCommands):
         context.count_work(self._deadlines.count(resource_id))
         self.remove(resource)
         return None
+
+    @command
+    @needs("write")
+    def set_codec(
+        self, context: EntryContext, resource_id: int, codec: Annotated[str, Size(32)]
+    ) -> None:
+        """Replace a resource's codec record. An empty name removes it."""
+        resource = self.resources.get(resource_id)
+        if resource is None:
+            raise deleted(resource_id)
+        check_codec_name(codec)
+        self.codecs.set(context, resource, codec)
 
     @command
     @frees
@@ -388,6 +403,13 @@ class Directory(PolicyCommands):
         return None if resource is None else _row(resource)
 
     @query
+    @needs("read")
+    def find_codec(self, context: ReadContext, name: str) -> tuple[int, str, str] | None:
+        """Return the id, type and codec record of the resource of that name, or None."""
+        resource = self._by_name.get(name)
+        return None if resource is None else (resource.id, resource.type_name, resource.codec)
+
+    @query
     @for_anybody
     def list(self, context: ReadContext, prefix: str, after: str, limit: int) -> _Rows:
         """Return the resources whose names have the prefix and lie behind `after`, in order."""
@@ -502,6 +524,24 @@ class Directory(PolicyCommands):
         """Return the resource of that name, if there is one."""
         return self._by_name.get(name)
 
+    def check_claim(
+        self, context: EntryContext, reference: _Plain, planned: dict[str, str]
+    ) -> None:
+        """Raise if a command by name has a codec claim that does not hold.
+
+        `planned` collects the records that the commands of one transaction will leave.
+        """
+        name, type_name, _, config = reference
+        if CODEC_KEY not in config:
+            return
+        claim, resource = claim_in(config), self._by_name.get(name)
+        if claim.resource_id and (resource is None or resource.id != claim.resource_id):
+            raise deleted(claim.resource_id)
+        if resource is None or resource.type_name == type_name:
+            record = planned.get(name) or ("" if resource is None else resource.codec)
+            self.codecs.check(name, record, claim)
+            planned[name] = record or self.codecs.after(context.identity, name, resource, claim)
+
     def resolve(
         self, name: str, type_name: str, version: int, config: Mapping[str, object]
     ) -> tuple[Resource | None, str | None]:
@@ -513,6 +553,8 @@ class Directory(PolicyCommands):
         What exists is found whatever version is asked for: this server may not know it and others
         may, and their answers must not differ.
         """
+        if CODEC_KEY in config:
+            config = without_claim(config) if len(config) > 1 else {}
         resource = self._by_name.get(name)
         if resource is None:
             if version == EXISTING:
@@ -560,7 +602,7 @@ class Directory(PolicyCommands):
             raise LimitExceeded(
                 f"there are {len(self.resources)} resources, as many as resources_max allows"
             )
-        creator = _creator(context)
+        creator, config = _creator(context), without_claim(config)
         if isinstance(creator, str):
             self.quotas.check(creator, "resources", self.quotas.created[creator] + beside)
         new = partial(Resource, number or context.index, name, type_name, version, config, creator)
@@ -586,7 +628,7 @@ class Directory(PolicyCommands):
         fault: Fault,
     ) -> Resource:
         """Make a resource that is known to be broken: this server need not know its type."""
-        machine = BrokenMachine(fault)
+        machine, config = BrokenMachine(fault), without_claim(config)
         return Resource(context.index, name, type_name, version, config, _creator(context), machine)
 
     def add(self, resource: Resource, *, is_restored: bool = False) -> None:

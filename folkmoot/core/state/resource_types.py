@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from folkmoot.core.codec_record import CODEC_KEY, without_claim
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError, text_of
 from folkmoot.core.state.machine import Machine, Registry, declares
@@ -118,6 +119,8 @@ class ResourceTypes:
 
         It gets a configuration of its own: it may take out of it what it has read.
         """
+        if CODEC_KEY in config:
+            config = without_claim(config)
         machine = self.machines[type_name](unpack(pack(config)) if config else {})
         machine.commands, machine.queries = self.commands[type_name], self._queries[type_name]
         return machine

@@ -1,0 +1,50 @@
+"""What a client knows about one resource's codec record.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from folkmoot.core.codec_record import DEFAULT_CODEC, followed
+from folkmoot.core.errors import RemoteProtocolError
+
+
+class Encoding(NamedTuple):
+    """How the values in a command's arguments were encoded."""
+
+    codec: str
+    """Empty for raw bytes, which say nothing about their codec."""
+    convert: Callable[[tuple[Any, ...], str], tuple[Any, ...]] | None
+    """Returns the arguments in another codec. None if the codec was explicit."""
+
+
+class CodecState:
+    """Shared by all proxies of a resource handle."""
+
+    __slots__ = ("declared", "followed", "hint", "index", "is_settled", "is_supported", "pending")
+
+    def __init__(self) -> None:
+        self.is_supported = False
+        """Whether the resource's type has a record, and the connected server accepts claims."""
+        self.followed = DEFAULT_CODEC
+        """The codec of proxies that were not given one."""
+        self.index = 0
+        """The log index at which the record was last seen."""
+        self.hint = ""
+        """What an earlier handle of this name followed, until the record is seen."""
+        self.declared = ""
+        """The explicit codec of the latest proxy. Opening an empty resource records it."""
+        self.is_settled = False
+        """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
+        self.pending: Encoding | None = None
+        """Set by encoding a value while unsettled, and taken by the next operation."""
+
+    def learn(self, record: object, index: int) -> None:
+        """Note the record as of a log index."""
+        if type(record) is not str:
+            raise RemoteProtocolError(f"a codec record must be a string, not {record!r:.40}")
+        if index >= self.index:
+            self.followed, self.index, self.hint = followed(record), index, ""

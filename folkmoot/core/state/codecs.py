@@ -1,0 +1,63 @@
+"""The servers' side of the codec record: checking claims and changing records.
+
+Pure: no I/O, no clock, no randomness. Below its feature level, admission keeps claims out of the
+log.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from folkmoot.core.codec_record import CODEC_KEY, CodecClaim, CodecMismatch, followed
+from folkmoot.core.state.quotas import stored_bytes
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.context import EntryContext
+    from folkmoot.core.state.resource import Resource
+    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.snapshot_freeze import Changes
+
+_RECORDING_RIGHTS = frozenset({"write", "publish", "consume", "lock"})
+"""A client that may only read must not decide how others write."""
+
+
+class CodecRecords:
+    """Maintains `Resource.codec`. A resource of None is one that the command will create."""
+
+    def __init__(self, directory: Resource, sessions: SessionTable, changes: Changes) -> None:
+        self._directory = directory
+        self._sessions = sessions
+        self._changes = changes
+
+    @staticmethod
+    def check(name: str, record: str, claim: CodecClaim) -> None:
+        """Raise CodecMismatch if a client follows the record but assumed a different one."""
+        if claim.follows and claim.codec != followed(record):
+            text = f"{name!r} uses codec {followed(record)}, not {claim.codec}: repeat the call"
+            raise CodecMismatch(text, record)
+
+    def after(self, identity: str, name: str, resource: Resource | None, claim: CodecClaim) -> str:
+        """Return the record that a command will leave if it succeeds. Call it beforehand."""
+        if resource is not None and (resource.codec or not claim.codec or _has_values(resource)):
+            return resource.codec
+        policy = self._sessions.policy
+        if policy.is_on and _RECORDING_RIGHTS.isdisjoint(policy.rights_of(identity).on(name)):
+            return ""
+        return claim.codec
+
+    def set(self, context: EntryContext, resource: Resource, record: str) -> None:
+        """Change a record, and notify the sessions that must switch codecs."""
+        if record == resource.codec:
+            return
+        self._changes.touch_record(resource)
+        before, resource.codec = resource.codec, record
+        if resource.sessions and followed(before) != followed(record):
+            # Older clients ignore the directory's events, but not unknown events of a resource.
+            current, sessions = context.resource, sorted(resource.sessions)
+            context.publish_for(self._directory, sessions, CODEC_KEY, [resource.id, record])
+            context.resource = current
+
+
+def _has_values(resource: Resource) -> bool:
+    """A machine whose `stored_bytes` counts more than values has `folkmoot_has_values`."""
+    return bool(getattr(resource.machine, "folkmoot_has_values", stored_bytes(resource)))
