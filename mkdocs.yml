@@ -71,6 +71,7 @@ nav:
       - fencing.md
       - threads.md
       - frameworks.md
+      - shared-configuration.md
       - transactions.md
       - restarts.md
       - recipes.md

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 import anyio
 
 from folkmoot.core.errors import UsageError
-from folkmoot.transport.backend import running_backend
+from folkmoot.transport.backend import IN_CALLBACK, running_backend
 
 
 def _running_loop() -> object:
@@ -72,7 +72,8 @@ class BackgroundTask:
             return
         if self._loop is not _running_loop():
             raise UsageError("this was started in another event loop: it has to end there")
-        with anyio.CancelScope(shield=True):
+        # A shielded callback that closes its own cluster would wait for itself.
+        with anyio.CancelScope(shield=not IN_CALLBACK.get()):
             await self._ended.wait()
 
     async def _run(self) -> None:

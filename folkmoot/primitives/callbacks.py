@@ -19,6 +19,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.usage_hints import instead
+from folkmoot.transport.backend import IN_CALLBACK
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
@@ -130,6 +131,7 @@ class Callback:
             self._scope.cancel()
 
     async def _run(self) -> None:
+        IN_CALLBACK.set(True)
         try:
             with self._scope:
                 await self._stream.__aenter__()

@@ -64,6 +64,7 @@ from folkmoot.primitives.queue import QueueDescription, QueueItem
 from folkmoot.primitives.registry import Instance
 from folkmoot.primitives.schedule import ScheduleDescription
 from folkmoot.primitives.topic import TopicDescription, TopicRetention
+from folkmoot.primitives.views import VIEW_BYTES
 from folkmoot.sync.callbacks import Watchable
 from folkmoot.sync.grant import (
     Entered,
@@ -86,6 +87,7 @@ from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.transaction import Transaction
+from folkmoot.sync.views import MapView, SetView, ValueView
 
 D = TypeVar("D")
 P = ParamSpec("P")
@@ -136,7 +138,7 @@ __all__ = [
         "incr": "cluster.counter(name).add(1)",
     }
 )
-class Map(Proxy[_map.Map[V]], Generic[V]):
+class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     """A distributed map with string keys, versions, TTLs and watches.
 
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
@@ -415,12 +417,13 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
+        keep_unknown: bool = False,
     ) -> V | None:
         """Update a key with a function, retrying if another client writes it first.
 
         Calls from one client for the same key run one at a time. The TTL is preserved. The whole
-        value is rewritten, so stored fields that your class lacks are lost. If the function raises,
-        nothing is written.
+        value is rewritten, so stored fields that your class lacks are lost unless you pass
+        `keep_unknown=True`. If the function raises, nothing is written.
 
         Args:
             key: The key.
@@ -429,6 +432,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
 
         Returns:
             The new value, or `None` if the key was deleted.
@@ -440,7 +444,7 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         """
         compute = call_here(function)
         modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        return self._run(lambda: modify(key, compute, attempts, fence, timeout))
+        return self._run(lambda: modify(key, compute, attempts, fence, timeout, keep_unknown))
 
     @overload
     def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
@@ -644,6 +648,25 @@ class Map(Proxy[_map.Map[V]], Generic[V]):
         return Watch(
             self._cluster,
             lambda: self._async.watch(key=key, prefix=prefix, initial=initial, buffer=buffer),
+        )
+
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[V]:
+        """Keep a live local copy of the map, which is read without I/O.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in a `with` block.
+        """
+        return MapView(
+            self._cluster,
+            lambda: self._async.cached(prefix=prefix, max_bytes=max_bytes, timeout=timeout),
         )
 
 
@@ -2281,7 +2304,7 @@ class List(Proxy[_list.List[V]], Generic[V]):
         "set": "m.put(key, value)",
     }
 )
-class MultiMap(Proxy[_multi_map.MultiMap[V]], Generic[V]):
+class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
     """A map from string keys to sets of values.
 
     Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
@@ -2880,7 +2903,7 @@ class Schedule(Proxy[_schedule.Schedule]):
         "discover": 'registry.instances("api")',
     }
 )
-class Registry(Proxy[_registry.Registry]):
+class Registry(Watchable, Proxy[_registry.Registry]):
     """A service discovery registry.
 
     Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
@@ -2973,6 +2996,25 @@ class Registry(Proxy[_registry.Registry]):
             self._cluster, lambda: self._async.watch(service, initial=initial, buffer=buffer)
         )
 
+    def cached(
+        self, service: str = "", *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[Instance]:
+        """Keep a live local copy of the instances, which is read without I/O.
+
+        Args:
+            service: The service name. An empty string includes all services.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in a `with` block. It has the keys of `watch()`, and
+            includes unhealthy instances.
+        """
+        return MapView(
+            self._cluster, lambda: self._async.cached(service, max_bytes=max_bytes, timeout=timeout)
+        )
+
     @property
     def revision(self) -> int:
         """The highest revision written through this object. Pass it to a read as `at_least=`."""
@@ -2989,7 +3031,7 @@ class Registry(Proxy[_registry.Registry]):
         "update": "s.add_many(elements)",
     }
 )
-class Set(Proxy[_set.Set]):
+class Set(Watchable, Proxy[_set.Set]):
     """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
 
     def add(
@@ -3141,6 +3183,25 @@ class Set(Proxy[_set.Set]):
             self._cluster, lambda: self._async.watch(prefix=prefix, initial=initial, buffer=buffer)
         )
 
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> SetView:
+        """Keep a live local copy of the set, which is read without I/O.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in a `with` block.
+        """
+        return SetView(
+            self._cluster,
+            lambda: self._async.cached(prefix=prefix, max_bytes=max_bytes, timeout=timeout),
+        )
+
     @property
     def revision(self) -> int:
         """The highest revision written through this object. Pass it to a read as `at_least=`."""
@@ -3262,7 +3323,7 @@ class SortedMap(Map[V], Generic[V]):
         "ensure_path": "tree.create(path, value, parents=True)",
     }
 )
-class Tree(Proxy[_tree.Tree[V]], Generic[V]):
+class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
     """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
 
     def create(
@@ -3425,7 +3486,7 @@ class Tree(Proxy[_tree.Tree[V]], Generic[V]):
         "compare_and_set": "value.replace(new, if_value=old)",
     }
 )
-class Value(Proxy[_value.Value[V]], Generic[V]):
+class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
     """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
 
     def get(self, **options: Unpack[ReadOptions]) -> V | None:
@@ -3538,6 +3599,7 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
+        keep_unknown: bool = False,
     ) -> V | None:
         """Update the value with a function, retrying on conflict. See `Map.modify()`.
 
@@ -3546,6 +3608,7 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
 
         Returns:
             The new value, or `None` if it was deleted.
@@ -3554,7 +3617,9 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
             ConditionFailed: Every attempt conflicted with another writer.
         """
         return self._run(
-            lambda: self._async.modify(function, attempts=attempts, fence=fence, timeout=timeout)
+            lambda: self._async.modify(
+                function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
+            )
         )
 
     def delete(self, **options: Unpack[WriteOptions]) -> bool:
@@ -3590,6 +3655,23 @@ class Value(Proxy[_value.Value[V]], Generic[V]):
             value is unset.
         """
         return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+
+    def cached(
+        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> ValueView[V]:
+        """Keep a live local copy of the value, which is read without I/O.
+
+        Args:
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in a `with` block.
+        """
+        return ValueView(
+            self._cluster, lambda: self._async.cached(max_bytes=max_bytes, timeout=timeout)
+        )
 
     @property
     def revision(self) -> int:

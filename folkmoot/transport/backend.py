@@ -21,6 +21,8 @@ Backend = Literal["asyncio", "trio"]
 
 ON_BEHALF_OF: ContextVar[object | None] = ContextVar("folkmoot_on_behalf_of", default=None)
 """For whom the running task works, if that is a thread which waits for it (`folkmoot.sync`)."""
+IN_CALLBACK: ContextVar[bool] = ContextVar("folkmoot_in_callback", default=False)
+"""Whether this is a callback's task, which its cluster cancels and waits for when it closes."""
 
 
 def running_backend() -> Backend:

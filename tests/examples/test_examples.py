@@ -94,6 +94,7 @@ def test_no_example_goes_untested() -> None:
         "celery_app",
         "django_site",
         "fastapi_app",
+        "feature_flags",
         "flask_app",
         "test_withdrawals",
     }

@@ -44,7 +44,7 @@ async def test_calls_are_ordered_and_survive_errors(cluster, caplog):
         await until(lambda: len(seen) == 3)
     assert (seen, handle.is_closed, handle.error) == ([1, 2, 3], True, None)
     assert sum("from the application" in text for text in caplog.messages) == 3
-    assert (await table.describe()).watchers == 0
+    assert (await table.describe(consistency="sequential")).watchers == 0
 
 
 @pytest.mark.anyio

@@ -50,7 +50,7 @@ async def test_view_follows_a_prefix(cluster):
         with pytest.raises(TypeError):
             view["a/1"] = 1
     assert view.is_stale
-    assert (await flags.describe()).watchers == 0
+    assert (await flags.describe(consistency="sequential")).watchers == 0
     with pytest.raises(folkmoot.ClosedError):
         view.get("a/1")
     with pytest.raises(folkmoot.UsageError, match="not loaded"):
@@ -78,7 +78,12 @@ async def test_value_set_and_registry_views(cluster):
 
 @pytest.mark.anyio
 async def test_only_immutable_values_are_shared(cluster):
-    for value, is_shared in [(Flag(True), True), (Limit((1,)), True), (Hosts(["a"]), False), ([1], False)]:
+    for value, is_shared in [
+        (Flag(True), True),
+        (Limit((1,)), True),
+        (Hosts(["a"]), False),
+        ([1], False),
+    ]:
         table = cluster.map(type(value).__name__, type(value))
         await table.set("k", value)
         async with table.cached() as view:
@@ -190,7 +195,9 @@ def test_view_is_stale_until_it_has_reloaded():
     simulate(main, seed=1)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 9))])
+@pytest.mark.parametrize(
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 9))]
+)
 def test_transactions_are_whole_under_faults(seed, monkeypatch):
     # Each command's events get their own frame, as with large values.
     monkeypatch.setattr("folkmoot.core.replica.session_delivery.FRAME_BYTES", 1)

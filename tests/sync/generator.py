@@ -82,7 +82,7 @@ BY_HAND = {
     "Map.modify": """
         compute = call_here(function)
         modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        return self._run(lambda: modify(key, compute, attempts, fence, timeout))
+        return self._run(lambda: modify(key, compute, attempts, fence, timeout, keep_unknown))
     """,
     "Election.run": """
         lead = call_under(self._cluster, function, Term)

@@ -44,14 +44,14 @@ def test_threads_see_whole_transactions(cluster):
     view.close()
     with pytest.raises(folkmoot.ClosedError):
         view.get("last")
-    assert table.describe().watchers == 0
+    assert table.describe(consistency="sequential").watchers == 0
 
 
 def test_dropped_view_unsubscribes(cluster):
     value = cluster.value("v")
     assert value.cached().get(5) == 5
     value.set(1)
-    assert value.describe().watchers == 0
+    assert value.describe(consistency="sequential").watchers == 0
 
 
 def test_failed_load_is_retried_by_the_next_read(cluster):
@@ -90,7 +90,7 @@ def test_callback_uses_the_cluster_and_closes_itself(cluster):
         table.set_many({"a": 1, "b": 2, "c": 4})
         assert [seen.get(timeout=10), seen.get(timeout=10)] == [1, 3]
     assert seen.empty()
-    assert table.describe().watchers == 0
+    assert table.describe(consistency="sequential").watchers == 0
 
 
 def test_callback_ends_with_its_resource_or_cluster(cluster):
