@@ -24,6 +24,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.client.together import Together
 from folkmoot.core.client_frames import REQUIRE
+from folkmoot.core.codec_record import CodecMismatch
 from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
 from folkmoot.core.usage_hints import instead
 from folkmoot.core.wakeup import Waiter
@@ -196,7 +197,11 @@ class Transaction:
         """Send all, and wait. Raises what the operation raises that was refused."""
         deadline, comparisons = Deadline(self._timeout), Comparisons()
         calls, refused = await self._attempt(comparisons, self._timeout)
-        while refused is not None and await comparisons.revise(calls, refused, deadline):
+        while refused is not None:
+            if getattr(calls[refused].error, "code", None) == CodecMismatch.code:
+                comparisons = Comparisons()  # the next attempt uses the recorded codec
+            elif not await comparisons.revise(calls, refused, deadline):
+                break
             for outcome, *_ in self._steps:
                 outcome._found = outcome._error = None  # noqa: SLF001 - of this module
             calls, refused = await self._attempt(comparisons, deadline.seconds())

@@ -54,7 +54,7 @@ from folkmoot.primitives._options import (
     time_to_live,
 )
 from folkmoot.primitives._proxy import Args, Proxy
-from folkmoot.primitives._values import Codec, CodecName, Values
+from folkmoot.primitives._values import Codec, CodecName, Encoded, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
 from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_listing import Found, MapListing
@@ -298,13 +298,15 @@ class Map(Proxy, Watchable, Generic[V]):
             return [] if stored is None else [stored]
 
         wanted = expected_bytes(self._values, self._values.encode(key, if_value), read)
+        new, expected = Encoded(self._values, data), Encoded(self._values, wanted)
         left = Deadline(options.get("timeout"))
         revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
-        while revision is None and self._values.has_other_forms(wanted):
+        while revision is None and self._values.has_other_forms(expected.current()):
             stored = await read(left.seconds())
+            wanted = expected.current()
             if not stored or self._values.essence(stored[0]) != self._values.essence(wanted):
                 break
-            options["timeout"] = left.seconds()
+            options["timeout"], data = left.seconds(), new.current()
             revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored[0], **options)
         return revision
 

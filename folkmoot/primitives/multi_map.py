@@ -152,7 +152,13 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             value: The value.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return await self._map.contains(self._pair(key, value), **options)
+        codec, left = self._resource.target.codec, Deadline(options.get("timeout"))
+        while True:
+            assumed = codec.followed
+            found = await self._map.contains(self._pair(key, value), **options)
+            if codec.followed == assumed:  # otherwise the digest was that of another encoding
+                return found
+            options["timeout"] = left.seconds()
 
     async def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
         """Return the sorted keys that have at least one value.

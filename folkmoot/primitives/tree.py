@@ -19,6 +19,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._subscriptions import EVERYTHING
+from folkmoot.primitives._values import Encoded
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
 from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_listing import EVENTS
@@ -90,11 +91,12 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         """Make each node from the top down, and start over if a client deletes one meanwhile."""
         self._client.check_alone(f"create(parents=True) of {self!r}")
         budget, names = Deadline(options.get("timeout")), path.split("/")
-        made = ""
+        values = self._map._values  # noqa: SLF001 - of the same kit
+        made, leaf, empty = "", Encoded(values, data), Encoded(values, self._nothing(data))
 
-        async def grow(node: str, value: bytes, owned_by: int) -> int | None:
+        async def grow(node: str, value: Encoded, owned_by: int) -> int | None:
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
-            return await self._write(TreeMachine.grow, node, value, owned_by, **rest)
+            return await self._write(TreeMachine.grow, node, value.to_send(), owned_by, **rest)
 
         # Try the node alone first, so that an invalid path or value leaves no parents behind.
         depths = range(0)
@@ -102,9 +104,9 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             try:
                 for depth in depths:
                     parent = "/".join(names[:depth])
-                    if revision := await grow(parent, self._nothing(data), NOBODY):
+                    if revision := await grow(parent, empty, NOBODY):
                         made, self._revision = parent, max(self._revision, revision)
-                return await grow(path, data, owner)
+                return await grow(path, leaf, owner)
             except FolkmootError as error:
                 if isinstance(error, ConditionFailed) and str(error).endswith(NO_PARENT_ENDING):
                     depths = range(2, len(names))

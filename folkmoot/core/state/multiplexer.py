@@ -31,6 +31,7 @@ from typing import Any, Self
 from folkmoot.core.audit import Audited
 from folkmoot.core.batch import Batch, Group, Kind, decode_initialize
 from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
+from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -284,6 +285,8 @@ class Multiplexer:
             answer = resource.ask(context, operation[1], operation[2])
             if not is_plain(answer):
                 pack([[answer]])  # fails here for what its frame could not carry, so deep
+            if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
+                answer = [answer, resource.codec]
         except CommandError as error:
             raise resource.refusal(error) from None
         except KeyboardInterrupt:

@@ -137,6 +137,8 @@ class _Plan:
     """Those that will be new."""
     opened: set[str] = attrs.field(factory=set)
     """Those that the session will have open, and has not yet."""
+    codecs: dict[str, str] = attrs.field(factory=dict)
+    """The codec records that they will leave, by resource name."""
     events: int = 0
     """What they may tell watchers."""
 
@@ -356,6 +358,7 @@ class Together:
             if found is None:
                 raise deleted(reference)
         else:
+            directory.check_claim(context, reference, plan.codecs)
             found, _ = directory.resolve(*reference)
             found = found or plan.made.get(reference[0])
             if found is not None and found.type_name != reference[1]:
