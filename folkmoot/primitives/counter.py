@@ -24,6 +24,7 @@ from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._waiting import Waiting
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.counter_machine import INT_MAX, INT_MIN, CounterMachine
 
 __all__ = [
@@ -87,7 +88,7 @@ CounterChange = Counted | Resync[int]
         "-=": "await counter.add(-1)",
     }
 )
-class Counter(Waiting):
+class Counter(Waiting, Watchable):
     """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
 
     _waits_by = ("wait_for",)

@@ -31,6 +31,7 @@ from folkmoot.primitives._held import Entered, Party, claim_options, held_words
 from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.lock_machine import LockMachine, LockState
 
 
@@ -99,7 +100,7 @@ LockChange = Granted | Released | Lost | Resync[LockDescription]
         "owned": "async with lock as held:` and `held.held",
     }
 )
-class Lock(Entered):
+class Lock(Entered, Watchable):
     """A fair distributed lock with fencing tokens.
 
     Create one with `cluster.lock(name)` and hold it with `async with lock as held`. Waiters are

@@ -52,6 +52,7 @@ from folkmoot.primitives._settings import read_settings, write_settings
 from folkmoot.primitives._subscription import BUFFER_MESSAGES, Gap, Subscription
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import Asking, Resync
+from folkmoot.primitives.callbacks import Callback
 from folkmoot.primitives.topic_machine import TopicMachine
 from folkmoot.transport.backend import running_task
 
@@ -205,6 +206,27 @@ class Topic(Proxy, Generic[V]):
             a `Gap` reports messages that are no longer retained.
         """
         return Messages(self._resource, self._make, since, buffer)
+
+    def on_message(
+        self,
+        function: Callable[[TopicItem[V]], object],
+        *,
+        since: int | None = None,
+        buffer: int = BUFFER_MESSAGES,
+    ) -> Callback:
+        """Call a function with each item of `subscribe()`, one at a time.
+
+        Args:
+            function: Takes a `Message`, or a `Resync` if messages were missed. If it raises, the
+                error is logged and it stays subscribed.
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages.
+
+        Returns:
+            A handle to close, or to use in an `async with` block.
+        """
+        return Callback(self._client, self.subscribe(since=since, buffer=buffer), function)
 
     def cursor(
         self,

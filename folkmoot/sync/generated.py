@@ -63,9 +63,9 @@ from folkmoot.primitives.map_watch import MapChange
 from folkmoot.primitives.queue import QueueDescription, QueueItem
 from folkmoot.primitives.registry import Instance
 from folkmoot.primitives.schedule import ScheduleDescription
-from folkmoot.primitives.topic import TopicDescription, TopicRetention
+from folkmoot.primitives.topic import TopicDescription, TopicItem, TopicRetention
 from folkmoot.primitives.views import VIEW_BYTES
-from folkmoot.sync.callbacks import Watchable
+from folkmoot.sync.callbacks import Callback, Watchable
 from folkmoot.sync.grant import (
     Entered,
     Firing,
@@ -683,7 +683,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         "async with": "with lock:",
     }
 )
-class Lock(Entered[_lock.Lock]):
+class Lock(Watchable, Entered[_lock.Lock]):
     """A fair distributed lock with fencing tokens.
 
     Create one with `cluster.lock(name)` and hold it with `with lock as held`. Waiters are
@@ -1564,7 +1564,7 @@ class Election(Proxy[_election.Election[V]], Generic[V]):
         "-=": "counter.add(-1)",
     }
 )
-class Counter(Proxy[_counter.Counter]):
+class Counter(Watchable, Proxy[_counter.Counter]):
     """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
 
     @property
@@ -3730,6 +3730,27 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         """
         return Messages(self._cluster, lambda: self._async.subscribe(since=since, buffer=buffer))
 
+    def on_message(
+        self,
+        function: Callable[[TopicItem[V]], object],
+        *,
+        since: int | None = None,
+        buffer: int = BUFFER_MESSAGES,
+    ) -> Callback:
+        """Call a function with each item of `subscribe()`, one at a time.
+
+        Args:
+            function: Takes a `Message`, or a `Resync` if messages were missed. If it raises, the
+                error is logged and it stays subscribed.
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages.
+
+        Returns:
+            A handle to close, or to use in a `with` block.
+        """
+        return Callback(self.subscribe(since=since, buffer=buffer), function)
+
     def cursor(
         self,
         name: str,
@@ -3845,19 +3866,19 @@ class Cluster(ClusterBase):
 
     @overload
     def map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Map[Any]: ...
 
     @overload
-    def map(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Map[V]: ...
+    def map(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Map[V]: ...
 
-    def map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Map[Any]:
+    def map(self, name: str, type: Any = None, *, codec: Any = None) -> Map[Any]:
         """Return the named key-value map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return Map(self, lambda cluster: cluster.map(name, type, codec=codec))
 
@@ -3890,21 +3911,21 @@ class Cluster(ClusterBase):
 
     @overload
     def election(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Election[Any]: ...
 
     @overload
     def election(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> Election[V]: ...
 
-    def election(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Election[Any]:
+    def election(self, name: str, type: Any = None, *, codec: Any = None) -> Election[Any]:
         """Return the named leader election.
 
         Args:
             name: The resource's name.
             type: The type of the values that candidates publish.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return Election(self, lambda cluster: cluster.election(name, type, codec=codec))
 
@@ -3949,113 +3970,113 @@ class Cluster(ClusterBase):
 
     @overload
     def value(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Value[Any]: ...
 
     @overload
-    def value(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Value[V]: ...
+    def value(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Value[V]: ...
 
-    def value(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Value[Any]:
+    def value(self, name: str, type: Any = None, *, codec: Any = None) -> Value[Any]:
         """Return the named single value.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return Value(self, lambda cluster: cluster.value(name, type, codec=codec))
 
     @overload
     def sorted_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> SortedMap[Any]: ...
 
     @overload
     def sorted_map(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> SortedMap[V]: ...
 
-    def sorted_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> SortedMap[Any]:
+    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None) -> SortedMap[Any]:
         """Return the named sorted map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return SortedMap(self, lambda cluster: cluster.sorted_map(name, type, codec=codec))
 
     @overload
     def multi_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> MultiMap[Any]: ...
 
     @overload
     def multi_map(
-        self, name: str, type: type[V], *, codec: CodecName = "msgpack"
+        self, name: str, type: type[V], *, codec: CodecName | None = None
     ) -> MultiMap[V]: ...
 
-    def multi_map(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> MultiMap[Any]:
+    def multi_map(self, name: str, type: Any = None, *, codec: Any = None) -> MultiMap[Any]:
         """Return the named multimap, which stores a set of values for each key.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return MultiMap(self, lambda cluster: cluster.multi_map(name, type, codec=codec))
 
     @overload
     def list(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> List[Any]: ...
 
     @overload
-    def list(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> List[V]: ...
+    def list(self, name: str, type: type[V], *, codec: CodecName | None = None) -> List[V]: ...
 
-    def list(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> List[Any]:
+    def list(self, name: str, type: Any = None, *, codec: Any = None) -> List[Any]:
         """Return the named list.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return List(self, lambda cluster: cluster.list(name, type, codec=codec))
 
     @overload
     def tree(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Tree[Any]: ...
 
     @overload
-    def tree(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Tree[V]: ...
+    def tree(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Tree[V]: ...
 
-    def tree(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Tree[Any]:
+    def tree(self, name: str, type: Any = None, *, codec: Any = None) -> Tree[Any]:
         """Return the named tree, which stores values at paths such as `"/a/b"`.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return Tree(self, lambda cluster: cluster.tree(name, type, codec=codec))
 
     @overload
     def group(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] = "msgpack"
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
     ) -> Group[Any]: ...
 
     @overload
-    def group(self, name: str, type: type[V], *, codec: CodecName = "msgpack") -> Group[V]: ...
+    def group(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Group[V]: ...
 
-    def group(self, name: str, type: Any = None, *, codec: Any = "msgpack") -> Group[Any]:
+    def group(self, name: str, type: Any = None, *, codec: Any = None) -> Group[Any]:
         """Return the named membership group.
 
         Args:
             name: The resource's name.
             type: The type of the values that members publish.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
         """
         return Group(self, lambda cluster: cluster.group(name, type, codec=codec))
 
@@ -4113,7 +4134,7 @@ class Cluster(ClusterBase):
         name: str,
         type: None = None,
         *,
-        codec: CodecName | Codec[Any] = "msgpack",
+        codec: CodecName | Codec[Any] | None = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -4125,7 +4146,7 @@ class Cluster(ClusterBase):
         name: str,
         type: type[V],
         *,
-        codec: CodecName = "msgpack",
+        codec: CodecName | None = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -4136,7 +4157,7 @@ class Cluster(ClusterBase):
         name: str,
         type: Any = None,
         *,
-        codec: Any = "msgpack",
+        codec: Any = None,
         size: int | None = None,
         attempts: int | None = None,
         retry_delay: Duration = 1,
@@ -4146,7 +4167,7 @@ class Cluster(ClusterBase):
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             size: Maximum number of items. The default is 100,000.
             attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
                 retries forever.
@@ -4191,7 +4212,7 @@ class Cluster(ClusterBase):
         name: str,
         type: None = None,
         *,
-        codec: CodecName | Codec[Any] = "msgpack",
+        codec: CodecName | Codec[Any] | None = None,
         **retention: Unpack[TopicRetention],
     ) -> Topic[Any]: ...
 
@@ -4201,24 +4222,19 @@ class Cluster(ClusterBase):
         name: str,
         type: type[V],
         *,
-        codec: CodecName = "msgpack",
+        codec: CodecName | None = None,
         **retention: Unpack[TopicRetention],
     ) -> Topic[V]: ...
 
     def topic(
-        self,
-        name: str,
-        type: Any = None,
-        *,
-        codec: Any = "msgpack",
-        **retention: Unpack[TopicRetention],
+        self, name: str, type: Any = None, *, codec: Any = None, **retention: Unpack[TopicRetention]
     ) -> Topic[Any]:
         """Return the named publish/subscribe topic.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
-            codec: The name of a built-in codec, or a custom `Codec`.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
         """
         return Topic(self, lambda cluster: cluster.topic(name, type, codec=codec, **retention))
@@ -4403,6 +4419,32 @@ class Cluster(ClusterBase):
             Whether the resource existed.
         """
         return self.run(lambda: self.session().cluster.delete(name, timeout=timeout))
+
+    def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
+        """Return a resource's recorded codec, without creating the resource.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
+        """
+        return self.run(lambda: self.session().cluster.codec_of(name, timeout=timeout))
+
+    def set_codec(self, name: str, codec: str | None, *, timeout: Duration | None = None) -> None:
+        """Record the codec of a resource's existing values. They are not checked or converted.
+
+        Args:
+            name: The resource's name.
+            codec: `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` removes the record.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            UsageError: The resource does not exist, or has no choice of codec.
+            BadCommand: The cluster is below feature level 3.
+        """
+        self.run(lambda: self.session().cluster.set_codec(name, codec, timeout=timeout))
 
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
         """Reserve this client's locks, permits and leaderships for a replacement process.
