@@ -42,13 +42,13 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.claim_states import GRANTED
-from folkmoot.core.types import Duration, seconds
+from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.core.usage_hints import READER, instead
 from folkmoot.primitives._acquire import Acquisition, reentry_error
 from folkmoot.primitives._claim import Claim, ClaimKind
 from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
-from folkmoot.primitives._settings import read_settings, write_settings
+from folkmoot.primitives._settings import read_settings, requires_upgrade, write_settings
 from folkmoot.primitives._subscription import BUFFER_MESSAGES, Gap, Subscription
 from folkmoot.primitives._values import Codec, CodecName, Values
 from folkmoot.primitives._watch import Asking, Resync
@@ -284,6 +284,23 @@ class Topic(Proxy, Generic[V]):
         """
         found, _ = await self._read(TopicMachine.subscribers, **options)
         return tuple((session, client) for session, client in found)
+
+    async def tail(self, count: int = 10, **options: Unpack[ReadOptions]) -> list[Message[V]]:
+        """Return the most recent retained messages, oldest first, without subscribing.
+
+        Args:
+            count: Maximum number of messages.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        count, has_more = integer(count, "count", 1), True
+        found: list[Message[V]] = []
+        while has_more and (missing := count - len(found)):
+            before = found[-1].revision if found else None
+            with requires_upgrade("tail()"):
+                answer, _ = await self._read(TopicMachine.tail, before, missing, **options)
+            page, has_more = answer
+            found += [self._make(*message) for message in page]
+        return found[::-1]
 
     async def configure(
         self,

@@ -63,7 +63,7 @@ from folkmoot.primitives.map_watch import MapChange
 from folkmoot.primitives.queue import QueueDescription, QueueItem
 from folkmoot.primitives.registry import Instance
 from folkmoot.primitives.schedule import ScheduleDescription
-from folkmoot.primitives.topic import TopicDescription, TopicItem, TopicRetention
+from folkmoot.primitives.topic import Message, TopicDescription, TopicItem, TopicRetention
 from folkmoot.primitives.views import VIEW_BYTES
 from folkmoot.sync.callbacks import Callback, Watchable
 from folkmoot.sync.grant import (
@@ -3806,6 +3806,15 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         return self._run(lambda: self._async.subscribers(**options))
+
+    def tail(self, count: int = 10, **options: Unpack[ReadOptions]) -> list[Message[V]]:
+        """Return the most recent retained messages, oldest first, without subscribing.
+
+        Args:
+            count: Maximum number of messages.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.tail(count, **options))
 
     def configure(
         self,

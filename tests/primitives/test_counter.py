@@ -63,7 +63,7 @@ async def test_bounds() -> None:
         with pytest.raises(OutOfBounds):
             await it.counter(1, (0, 2)).set(-1)
         assert await seats.get() == 2
-        with pytest.raises(OutOfBounds, match="no value lies between 3 and 2"):
+        with pytest.raises(OutOfBounds, match=r"at_least=3 is outside the bounds \(0, 2\)"):
             await seats.wait_for(at_least=3)
 
 

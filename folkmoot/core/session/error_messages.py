@@ -87,6 +87,12 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(-?\d+) is not within (-?\d+) to (-?\d+): it stays (-?\d+)": (
             "{0} is outside the bounds ({1}, {2}); the value is still {3}"
         ),
+        r"no value lies between (-?\d+) and 9223372036854775807 and within (-?\d+) to (-?\d+)": (
+            "at_least={0} is outside the bounds ({1}, {2}); widen them with configure()"
+        ),
+        r"no value lies between -9223372036854775808 and (-?\d+) and within (-?\d+) to (-?\d+)": (
+            "at_most={0} is outside the bounds ({1}, {2}); widen them with configure()"
+        ),
         r"there is no position (-?\d+) in a list of (\d+)": (
             "index {0} is out of range for length {1}"
         ),

@@ -108,6 +108,9 @@ def holders(resource: Resource) -> Iterator[Part]:
             part.add(call, _keep, call.args[0], call.arg(1, 1))
     for call in resource.effective("resize"):
         part.add(call, _resize, call.args[0])
+    for call in resource.effective("folkmoot_configure"):
+        if "permits" in call.args[0]:
+            part.add(call, _resize, call.args[0]["permits"] or 1)
     for call in resource.effective(DELETED):
         part.add(call, becomes, Held(size))
     yield part

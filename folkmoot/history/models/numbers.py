@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from folkmoot.history.calls import DELETED, UNKNOWN, Resource
-from folkmoot.history.models.part import Part, becomes, equals, field, fits
+from folkmoot.history.calls import DELETED, UNKNOWN, Resource, shown
+from folkmoot.history.models.part import Part, becomes, field, fits
 
 
 class Bounds(NamedTuple):
@@ -23,26 +23,55 @@ class Bounds(NamedTuple):
         return value is UNKNOWN or bool(self.low <= value <= self.high)
 
 
-def _add(value: Any, amount: int, total: Any, bounds: Bounds) -> Iterator[Any]:
-    after = total if value is UNKNOWN else value + amount
-    if fits(after, total) and bounds.allow(after):
-        yield after
+class Counter(NamedTuple):
+    """A value, and what is known of its bounds: they lie between `narrowest` and `widest`."""
+
+    value: Any
+    narrowest: Bounds
+    widest: Bounds
+
+    def __str__(self) -> str:
+        return shown(self.value)
 
 
-def _swap(value: Any, expected: Any, new: int, bounds: Bounds) -> Iterator[int]:
-    if fits(value, expected) and bounds.allow(new):
-        yield new
+def _add(state: Counter, amount: int, total: Any) -> Iterator[Counter]:
+    after = total if state.value is UNKNOWN else state.value + amount
+    if fits(after, total) and state.widest.allow(after):
+        yield state._replace(value=after)
 
 
-def _answer(value: Any, seen: int, is_justified: bool) -> Iterator[int]:
-    """A refusal, or the end of a wait, has shown the value."""
-    if fits(value, seen) and is_justified:
-        yield seen
+def _swap(state: Counter, expected: Any, new: int) -> Iterator[Counter]:
+    if fits(state.value, expected) and state.widest.allow(new):
+        yield state._replace(value=new)
 
 
-def _differs(value: Any, expected: int) -> Iterator[Any]:
-    if value != expected:
-        yield value
+def _answer(state: Counter, seen: int, is_justified: bool = True) -> Iterator[Counter]:
+    """A read, a refusal, or the end of a wait, has shown the value."""
+    if fits(state.value, seen) and is_justified:
+        yield state._replace(value=seen)
+
+
+def _refuse(state: Counter, seen: int, wanted: int) -> Iterator[Counter]:
+    return _answer(state, seen, not state.narrowest.allow(wanted))
+
+
+def _differs(state: Counter, expected: int) -> Iterator[Counter]:
+    if state.value != expected:
+        yield state
+
+
+def _configure(state: Counter, *changes: tuple[str, int]) -> Iterator[Counter]:
+    widest = state.widest._replace(**dict(changes))
+    if widest.allow(state.value):
+        yield Counter(state.value, state.narrowest._replace(**dict(changes)), widest)
+
+
+def _changed_bounds(changes: dict[str, Any]) -> dict[str, int]:
+    return {
+        name: changes[name] if type(changes[name]) is int else default
+        for name, default in Bounds()._asdict().items()
+        if name in changes
+    }
 
 
 def _bounds(config: dict[str, Any]) -> Bounds:
@@ -50,7 +79,7 @@ def _bounds(config: dict[str, Any]) -> Bounds:
 
 
 def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part]:
-    """The state is the value. A change is refused if, and only if, it would leave the bounds."""
+    """A change is refused if, and only if, it would leave the bounds."""
     given = {_bounds(config) for config in resource.configs}
     zeros = {min(max(0, low), high) for low, high in given}
     if len(zeros) != 1:
@@ -59,30 +88,36 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
     # Any of the clients may have made it. An older counter may have bounds that none of them names.
     lows, highs = zip(*given, strict=True)
     widest = Bounds(min(lows), max(highs)) if resource.is_new else Bounds()
-    label = "" if widest == Bounds() else f"bounds {widest.low} to {widest.high}"
-    part = Part(label, [zero if resource.is_new else UNKNOWN])
+    narrowest = Bounds(max(lows), min(highs)) if resource.is_new else Bounds(*Bounds()[::-1])
+    is_fixed = widest != Bounds() and not resource.effective("folkmoot_configure")
+    label = "" if not is_fixed else f"bounds {widest.low} to {widest.high}"
+    part = Part(label, [Counter(zero if resource.is_new else UNKNOWN, narrowest, widest)], str)
     for call in resource.calls:
         match call.name, call.error:
             case "add" | "set" | "compare_and_set", "out_of_bounds":
                 wanted = call.args[-1] + (call.output if call.name == "add" else 0)
-                is_allowed = resource.is_new and all(one.allow(wanted) for one in given)
-                part.add(call, _answer, call.output, not is_allowed)
+                part.add(call, _refuse, call.output, wanted)
+            case "folkmoot_configure", "out_of_bounds":
+                bounds = Bounds(**_changed_bounds(call.args[0]))
+                part.add(call, _answer, call.output, not bounds.allow(call.output))
+            case "folkmoot_configure", "":
+                part.add(call, _configure, *_changed_bounds(call.args[0]).items())
             case "add", "":
-                part.add(call, _add, call.args[0], field(call.output, 0), widest)
+                part.add(call, _add, call.args[0], field(call.output, 0))
             case "set", "":
-                part.add(call, _swap, UNKNOWN, call.args[0], widest)
+                part.add(call, _swap, UNKNOWN, call.args[0])
             case "compare_and_set", "" if call.output is None:
                 part.add(call, _differs, call.args[0])
             case "compare_and_set", "":
-                part.add(call, _swap, *call.args, widest)
+                part.add(call, _swap, *call.args)
             case "get", "":
-                part.add(call, equals, call.output)
+                part.add(call, _answer, call.output)
             case "wait_for", "" if end := call.end_of_wait:
                 (_, low, high), seen = call.args, end.output[0]
                 is_reached = (low is None or low <= seen) and (high is None or seen <= high)
                 part.add(end, _answer, seen, is_reached, rank=1)
             case name, "" if name == DELETED:
-                part.add(call, becomes, zero)
+                part.add(call, becomes, Counter(zero, narrowest, widest))
     yield part
 
 
@@ -129,19 +164,39 @@ def latch(resource: Resource) -> Iterator[Part]:
     yield part
 
 
-def _reserve(reserved_until: int, cost_us: int, until: int) -> Iterator[int]:
-    if until >= reserved_until + cost_us:
-        yield until
+class Limiter(NamedTuple):
+    """The end of the last reservation, and the fastest rate that may be in effect."""
+
+    until: int
+    rate: int
+    per_ms: int
+
+    def __str__(self) -> str:
+        return f"reserved until {self.until} microseconds"
+
+
+def _reserve(state: Limiter, count: int, until: int) -> Iterator[Limiter]:
+    if until >= state.until + count * 1000 * state.per_ms // state.rate:
+        yield state._replace(until=until)
+
+
+def _reschedule(state: Limiter, *changes: tuple[str, int]) -> Iterator[Limiter]:
+    yield state._replace(until=0, **dict(changes))
 
 
 def rate_limiter(resource: Resource) -> Iterator[Part]:
     """Each permit reserves a stretch of the log's time, and no two of those overlap."""
-    rate, per_us = max(resource.settings("rate", 1)), 1000 * min(resource.settings("per_ms", 1000))
-    part = Part("", [0], "reserved until {} microseconds".format)
+    new = Limiter(0, max(resource.settings("rate", 1)), min(resource.settings("per_ms", 1000)))
+    part = Part("", [new], str)
     for call in resource.effective("acquire"):
         if type(call.output) is tuple:
-            cost_us = call.args[0] * per_us // rate if resource.is_new else 0
-            part.add(call, _reserve, cost_us, call.output[1])
-    for call in resource.effective("refund", DELETED):
-        part.add(call, becomes, 0)
+            part.add(call, _reserve, call.args[0] if resource.is_new else 0, call.output[1])
+    for call in resource.effective("folkmoot_configure"):
+        given, defaults = call.args[0], {"rate": 1, "per_ms": 1000}
+        changes = [(name, given[name] or defaults[name]) for name in defaults if name in given]
+        part.add(call, _reschedule, *changes)
+    for call in resource.effective("refund"):
+        part.add(call, _reschedule)
+    for call in resource.effective(DELETED):
+        part.add(call, becomes, new)
     yield part
