@@ -51,6 +51,7 @@ from folkmoot.primitives._options import ReadOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Encoded, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.election_machine import (
     CANDIDATES,
     ElectionMachine,
@@ -208,7 +209,7 @@ class Term(Grant, Generic[V]):
         "release": "await term.resign()",
     }
 )
-class Election(Proxy, Generic[V]):
+class Election(Proxy, Watchable, Generic[V]):
     """Leader election among candidates in any number of processes.
 
     Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO

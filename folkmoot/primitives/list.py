@@ -23,6 +23,7 @@ from folkmoot.primitives._options import ReadOptions, WriteOptions
 from folkmoot.primitives._proxy import Proxy
 from folkmoot.primitives._values import Codec, CodecName, Encoded, Values
 from folkmoot.primitives._watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.list_machine import ListMachine
 
 if TYPE_CHECKING:
@@ -80,7 +81,7 @@ ListChange = Inserted[V] | Replaced[V] | Removed[V] | Resync[list[V]]
         "len": "await items.size()",
     }
 )
-class List(Proxy, Generic[V]):
+class List(Proxy, Watchable, Generic[V]):
     """A small distributed list of up to 10,000 values and 1 MiB.
 
     Create one with `cluster.list(name)`. An index refers to the list at the moment the operation is

@@ -25,6 +25,7 @@ from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, claim_in, without
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.rule_validation import check_rule
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
@@ -215,6 +216,8 @@ def _is_judged(
         if CODEC_KEY in args[3]:
             raise BadCommand(f"'open' takes no {CODEC_KEY}: send it with a command by name")
         _check_made(directory, members, *args)
+    elif resource is directory.itself and name == "set_rules":
+        check_rule(*args)
     return True
 
 
