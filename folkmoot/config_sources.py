@@ -165,15 +165,17 @@ def from_document(text: str, source: str) -> dict[str, Given]:
     try:
         return dict(_flatten(tomllib.loads(text.removeprefix("\ufeff")), "", source))
     except (ValueError, RecursionError) as error:  # also endless digits, and endless nesting
-        raise ConfigError(f"{source}: {error}{_quoting_hint(text, error)}") from None
+        raise ConfigError(f"{source}: {error}{_syntax_hint(text, error)}") from None
 
 
-def _quoting_hint(text: str, error: Exception) -> str:
-    """Suggest quotes if TOML rejected a bare value. The value is not shown: it may be a secret."""
+def _syntax_hint(text: str, error: Exception) -> str:
+    """Explain a common TOML error. The line is not shown, because it may contain a secret."""
     if not isinstance(error, tomllib.TOMLDecodeError) or "overwrite" in str(error):
         return ""
     at = re.search(r"\(at line (\d+), column \d+\)$", str(error))
     line = text.split("\n")[int(at[1]) - 1 if at else -1]
+    if "\xa0" in line:
+        return "; the line has a non-breaking space: replace it with a regular one"
     is_bare = re.match(r"[^=]+=\s*[\w./]", line)
     return '; values such as "5s", "1GB", "on" and "host:port" need quotes' if is_bare else ""
 

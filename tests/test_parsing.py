@@ -91,7 +91,9 @@ def test_files_saved_on_windows(encoding, tmp_path):
     assert options.load().node.zone == "Zürich"
 
 
-def test_an_unquoted_duration_gets_a_hint():
+def test_common_syntax_errors_get_a_hint():
+    with pytest.raises(folkmoot.ConfigError, match="non-breaking space"):
+        from_document("node_id =\xa01", "a.toml")
     with pytest.raises(folkmoot.ConfigError, match=r"line 2.*need quotes"):
         from_document("[raft]\nheartbeat_s = 50ms\n", "a.toml")
 

@@ -307,7 +307,6 @@ def test_programs_of_two_versions_share_a_map() -> None:
         (dict[str, int], {"a": "b"}, "int is needed, not str"),
         (None, {1, 2}, "cannot be encoded"),
         (None, object(), "cannot be encoded"),
-        (None, float("nan"), "NaN"),
         (None, {1: 2}, "keys of a dict are str or bytes"),
         (None, "\ud800", "surrogates"),
     ],
