@@ -339,6 +339,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return self._messages.size_bytes + ITEM_BYTES * count
 
     @property
+    def folkmoot_has_values(self) -> bool:
+        """Whether messages are retained. Cursors do not prevent recording a codec."""
+        return len(self._messages) > 0
+
+    @property
     def snapshot_bytes(self) -> int:
         """Items and filters."""
         return self.stored_bytes + self._subscriptions.snapshot_bytes

@@ -61,17 +61,16 @@ def test_settings_survive_a_snapshot_and_invalid_changes(kind):
     assert not harness.machine.idle()
 
 
-async def test_listings_and_warnings_use_the_configured_settings(tmp_path, caplog):
+async def test_listings_and_warnings_use_the_configured_settings(tmp_path):
     for size in (2, 3):
         async with folkmoot.open(tmp_path) as cluster:
             await cluster.queue("q", size=size).configure(size=size)
     async with folkmoot.open(tmp_path) as cluster:
         await cluster.queue("q", size=3).put(1)
         assert (await cluster.resources())[0].config == {"size": 3, "attempts": 10}
-    assert "size" not in caplog.text
     async with folkmoot.open(tmp_path) as cluster:
-        await cluster.queue("q", size=2).put(1)
-    assert "size is 3, not 2" in caplog.text
+        with pytest.warns(UserWarning, match="size is 3, not 2"):
+            await cluster.queue("q", size=2).put(1)
 
 
 async def test_servers_without_the_operations_give_upgrade_advice(monkeypatch):
@@ -117,12 +116,26 @@ async def test_transactions_use_the_configured_bounds(cluster):
 
     async def add_twice():
         async with cluster.transaction() as transaction:
-            transaction.counter("c").add(1)
-            transaction.counter("c").add(1)
+            transaction.do(counter.add, 1)
+            transaction.do(counter.add, 1)
 
     with pytest.raises(folkmoot.OutOfBounds):
         await add_twice()
     assert await counter.get() == 0
+
+
+async def test_configure_is_atomic_in_a_transaction(cluster):
+    queue, counter = cluster.queue("q", size=9), cluster.counter("c", bounds=(0, 1))
+
+    async def change(size):
+        async with cluster.transaction() as transaction:
+            transaction.do(queue.configure, size=size)
+            transaction.do(counter.add, 1)
+
+    await change(1)
+    with pytest.raises(folkmoot.OutOfBounds):
+        await change(2)
+    assert (await queue.settings())["size"] == 1
 
 
 def test_shrinking_a_queue_keeps_its_items():
