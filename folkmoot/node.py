@@ -151,7 +151,10 @@ class Node:
     ) -> None:
         from folkmoot.admin import AdminApp, HttpServer
 
-        server = HttpServer(AdminApp(self), self.config.admin.listen, credentials)
+        admin = self.config.admin
+        server = HttpServer(
+            AdminApp(self), admin.listen, credentials, allowed_hosts=admin.allowed_hosts
+        )
         with self._admin_scope:
             await server.run(task_status=task_status)
 
@@ -242,7 +245,9 @@ async def check_plain_text(config: NodeConfig, *, has_ports: bool = True) -> Non
     if exposed:
         risk = f"anyone who can reach {exposed} can read and change all data"
     elif config.admin.listen and not await is_loopback(config.admin.listen):
-        risk = f"anyone who can reach {config.admin.listen} can see lock names and holders"
+        access = "read and change all data" if config.admin.anonymous_actions else "read all data"
+        access = access if config.admin.browse_data else "see lock names and holders"
+        risk = f"anyone who can reach {config.admin.listen} can {access}"
     else:
         return
     risk = f"TLS is not configured: {risk}"

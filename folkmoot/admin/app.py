@@ -10,11 +10,20 @@ from collections.abc import Awaitable, Callable
 from functools import cache, partial
 from http import HTTPStatus
 from importlib.resources import files
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from folkmoot.admin import metrics
 from folkmoot.admin.actions import ACTIONS
-from folkmoot.admin.http import IDENTITY, Message, Receive, Response, Send
+from folkmoot.admin.http import (
+    FOREIGN_HOST,
+    IDENTITY,
+    Message,
+    Receive,
+    Response,
+    Send,
+    has_foreign_host,
+    read_body,
+)
 from folkmoot.admin.page_data import VIEWS, Members, Parameters
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.client_frames import DIRECTORY
@@ -23,6 +32,7 @@ from folkmoot.core.errors import (
     FolkmootError,
     Overloaded,
     PermissionDenied,
+    TooLarge,
     Unavailable,
     UsageError,
 )
@@ -30,8 +40,9 @@ from folkmoot.core.state.policy import LOCAL
 from folkmoot.transport.address import format_address, origin_of
 
 if TYPE_CHECKING:
+    from folkmoot.core.config import NodeConfig
     from folkmoot.core.server.server import Server
-    from folkmoot.node import Node
+    from folkmoot.transport.base import Transport
 
 REQUESTS_MAX = 32
 """That wait for the server at one time."""
@@ -40,14 +51,39 @@ PAGE_TIMEOUT_S = 2.0
 _TOKEN_MAX = 256
 _STATUSES = {
     PermissionDenied: HTTPStatus.FORBIDDEN,
+    TooLarge: HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
     UsageError: HTTPStatus.BAD_REQUEST,
     CommandError: HTTPStatus.CONFLICT,
     FolkmootError: HTTPStatus.SERVICE_UNAVAILABLE,
 }
 _NO_ACTIONS = "this server has no certificates, so its page only shows: see admin.anonymous_actions"
+_DATA_PATHS = (
+    "/data/entries",
+    "/data/entry",
+    "/do/set_entry",
+    "/do/delete_entry",
+    "/do/retry_dead",
+    "/do/discard_dead",
+)
+_METHODS = {"do": ("POST",), "data": ("GET", "HEAD", "POST")}
+"""By the first path segment. Reads accept a body because a key can be too long for a URL."""
+_RECEIVE = "folkmoot.receive"
 
 Handler = Callable[[Message], Awaitable[Response]]
 Work = Callable[[Conversation, Parameters], Awaitable[object]]
+
+
+class AdminNode(Protocol):
+    """The members of `Node` that the admin application uses."""
+
+    config: NodeConfig
+    failed: BaseException | None
+    server: Server
+    transport: Transport
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the server has started and is not stopping."""
 
 
 class AdminApp:
@@ -56,10 +92,10 @@ class AdminApp:
     Mount it in FastAPI or Starlette with `app.mount("/folkmoot", AdminApp(node))`.
 
     Args:
-        node: The server. The application must run in the same event loop.
+        node: The `Node`. The application must run in the same event loop.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: AdminNode) -> None:
         self._node = node
         self._requests = 0
         self._members = Members()
@@ -72,12 +108,13 @@ class AdminApp:
             "/page/cluster": partial(self._view, self._cluster),
             **{f"/page/{one.__name__}": partial(self._view, one) for one in VIEWS},
             **{f"/do/{one.__name__}": partial(self._act, one) for one in ACTIONS},
+            **{path: partial(self._data, path) for path in _DATA_PATHS},
         }
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
         """Answer one request."""
         if scope["type"] == "http":
-            response = await self._respond(scope)
+            response = await self._respond({**scope, _RECEIVE: receive})
             await response.send(send)
 
     async def _respond(self, scope: Message) -> Response:
@@ -85,7 +122,7 @@ class AdminApp:
         handler = self._paths.get(path)
         if handler is None:
             return Response("no such path: try /, /metrics or /health/ready", HTTPStatus.NOT_FOUND)
-        methods = ("POST",) if path.startswith("/do/") else ("GET", "HEAD")
+        methods = _METHODS.get(path.split("/")[1], ("GET", "HEAD"))
         if scope["method"] not in methods:
             return Response(
                 f"use {methods[0]}", HTTPStatus.METHOD_NOT_ALLOWED, methods=", ".join(methods)
@@ -100,7 +137,7 @@ class AdminApp:
             self._requests -= 1
 
     async def _index(self, scope: Message) -> Response:
-        return _page()
+        return _page(self._node.config.admin.browse_data)
 
     async def _live(self, scope: Message) -> Response:
         if self._node.failed is not None:
@@ -136,15 +173,41 @@ class AdminApp:
         }
 
     async def _act(self, work: Work, scope: Message) -> Response:
-        # A browser shows its certificate for any site's request. But no other site can add a
-        # header, unless the application around this one allows that to all.
-        headers = dict(scope["headers"])
-        is_foreign = headers.get(b"sec-fetch-site", b"same-origin") != b"same-origin"
-        if is_foreign or b"x-folkmoot-action" not in headers:
-            raise PermissionDenied("actions are taken only from this server's own page")
+        _check_same_origin(scope)
+        self._check_actions_allowed()
+        return await self._view(work, scope)
+
+    async def _data(self, path: str, scope: Message) -> Response:
+        """Serve a request that reads or edits stored data."""
+        admin = self._node.config.admin
+        if not admin.browse_data:
+            raise PermissionDenied("data browsing is off on this server: set admin.browse_data")
+        _check_same_origin(scope)
+        _check_origin_header(scope)
+        server = self._server()
+        # A mounted application has no `HttpServer` in front of it to check the host.
+        hosts = f"{admin.listen},{admin.allowed_hosts}"
+        if not self._node.transport.identity and has_foreign_host(scope, hosts):
+            return Response(FOREIGN_HOST, HTTPStatus.MISDIRECTED_REQUEST)
+        if path.startswith("/do/"):
+            self._check_actions_allowed()
+        caller = self._caller(scope)
+        if caller.identity == LOCAL:  # a visitor does not get the embedding process's rights
+            caller = Caller("", caller.origin)
+
+        from folkmoot.admin.data_edits import EDITS
+        from folkmoot.admin.data_views import READS
+
+        work: Work = {one.__name__: one for one in (*READS, *EDITS)}[path.rpartition("/")[2]]
+        body = await read_body(scope[_RECEIVE]) if scope["method"] == "POST" else b""
+        with Conversation(server, caller, PAGE_TIMEOUT_S) as talk:
+            await talk.read(DIRECTORY, "count")  # authenticate before parsing the body
+            found = await work(talk, Parameters(scope["query_string"], body))
+        return Response(json.dumps(found), content_type="application/json")
+
+    def _check_actions_allowed(self) -> None:
         if self._why_no_actions:
             raise PermissionDenied(self._why_no_actions)
-        return await self._view(work, scope)
 
     @property
     def _why_no_actions(self) -> str:
@@ -171,12 +234,37 @@ class AdminApp:
         return Caller("", origin, token.strip())
 
 
+def _check_same_origin(scope: Message) -> None:
+    # A browser shows its certificate for any site's request. But no other site can add a header,
+    # unless the application around this one allows that to all.
+    headers = dict(scope["headers"])
+    is_foreign = headers.get(b"sec-fetch-site", b"same-origin") != b"same-origin"
+    if is_foreign or b"x-folkmoot-action" not in headers:
+        raise PermissionDenied("this request is accepted only from this server's own page")
+
+
+def _check_origin_header(scope: Message) -> None:
+    """Compare Origin with Host: browsers send Sec-Fetch-Site only to HTTPS and loopback URLs."""
+    headers = dict(scope["headers"])
+    origin = None if b"sec-fetch-site" in headers else headers.get(b"origin")
+    if origin is not None and origin.partition(b"://")[2] != headers.get(b"host"):
+        raise PermissionDenied(
+            "the Origin and Host headers differ: use this server's own page, and configure any "
+            "proxy to preserve Host"
+        )
+
+
 @cache
-def _page() -> Response:
+def _page(browse_data: bool) -> Response:
     """Return the page, which may run its own script and style and nothing else."""
     text = files("folkmoot.admin").joinpath("page.html").read_text(encoding="utf-8")
+    if browse_data:
+        browser = files("folkmoot.admin").joinpath("data.html").read_text(encoding="utf-8")
+        text = text.replace("</html>", f"{browser}</html>")
     allowed = "connect-src 'self'; img-src data:"
-    for tag, content in re.findall(r"<(script|style)>(.*?)</\1>", text, re.DOTALL):
-        digest = base64.b64encode(hashlib.sha256(content.encode()).digest()).decode()
-        allowed += f"; {tag}-src 'sha256-{digest}'"
+    for tag in "style", "script":
+        allowed += f"; {tag}-src"
+        for content in re.findall(rf"<{tag}>(.*?)</{tag}>", text, re.DOTALL):
+            digest = base64.b64encode(hashlib.sha256(content.encode()).digest()).decode()
+            allowed += f" 'sha256-{digest}'"
     return Response(text, content_type="text/html; charset=utf-8", allowed=allowed)

@@ -1,5 +1,4 @@
-"""A small HTTP/1.1 server for an ASGI application, on h11: one request without a body for each
-connection.
+"""A small HTTP/1.1 server for an ASGI application, on h11: one request for each connection.
 
 It shares the event loop with consensus, and anybody may connect. So connections, their rate, their
 time and their bytes are all bounded: a flood makes this port useless, and leaves the cluster alone.
@@ -21,7 +20,7 @@ import h11
 from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, TaskStatus
 
 from folkmoot.core import loggers
-from folkmoot.core.errors import ConfigError
+from folkmoot.core.errors import ConfigError, TooLarge, UsageError
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.descriptors import is_one_of_the_last
@@ -44,6 +43,7 @@ TIMEOUT_S = 10.0
 """For all of a connection."""
 HEAD_BYTES_MAX = 8 << 10
 HEAD_LINES_MAX = 64
+BODY_BYTES_MAX = 1 << 20
 _READ_BYTES = 1 << 10
 _HEAD_END = re.compile(rb"\n\r?\n")
 _BLANKS_MAX = 16
@@ -54,6 +54,10 @@ _PAUSE_S = 0.005
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
 _FOR_TOOLS = "/metrics", "/health/"
 """They come by any name, and are told no name."""
+FOREIGN_HOST = (
+    "without TLS this port answers to its address only: use that, or localhost, or add the host "
+    "name to admin.allowed_hosts"
+)
 _GONE = OSError, anyio.BrokenResourceError, anyio.EndOfStream, anyio.TypedAttributeLookupError
 
 
@@ -85,6 +89,34 @@ class Response:
         await send({"type": "http.response.body", "body": body})
 
 
+def has_foreign_host(scope: Message, allowed_hosts: str) -> bool:
+    """Return whether a web page may have pointed its own name at this machine (DNS rebinding)."""
+    try:
+        host = _host_name(dict(scope["headers"]).get(b"host", b"").decode())
+        if host and host != "localhost" and host not in map(_host_name, allowed_hosts.split(",")):
+            ipaddress.ip_address(host)
+    except ValueError:
+        return True
+    return False
+
+
+def _host_name(address: str) -> str | None:
+    return urlsplit("//" + address.strip()).hostname
+
+
+async def read_body(receive: Receive) -> bytes:
+    """Return the body of a request, within limits on its size and duration."""
+    body = bytearray()
+    with anyio.move_on_after(TIMEOUT_S):
+        while (message := await receive())["type"] == "http.request":
+            body += message.get("body", b"")
+            if len(body) > BODY_BYTES_MAX:
+                raise TooLarge(f"the request exceeds {BODY_BYTES_MAX} bytes: use the command line")
+            if not message.get("more_body"):
+                return bytes(body)
+    raise UsageError("the request body is incomplete: send it again")
+
+
 class HttpServer:
     """A small HTTP/1.1 server for an ASGI application.
 
@@ -92,10 +124,20 @@ class HttpServer:
         app: The application.
         address: The `host:port` to listen on.
         credentials: TLS credentials, or `None` for plain HTTP.
+        allowed_hosts: Comma-separated host names to accept over plain HTTP, in addition to IP
+            addresses, `localhost` and the host in `address`.
     """
 
-    def __init__(self, app: Application, address: str, credentials: Credentials | None) -> None:
+    def __init__(
+        self,
+        app: Application,
+        address: str,
+        credentials: Credentials | None,
+        *,
+        allowed_hosts: str = "",
+    ) -> None:
         self._app = app
+        self._allowed_hosts = f"{address},{allowed_hosts}"
         self._host, self._port = parse_address(address)
         self._credentials = credentials
         self._connections: dict[anyio.CancelScope, None] = {}
@@ -173,20 +215,12 @@ class HttpServer:
             return
         is_unguarded = self._credentials is None and not scope["path"].startswith(_FOR_TOOLS)
         if (self._is_for_this_machine or is_unguarded) and self._is_by_foreign_name(scope):
-            text = "without TLS this port answers to its address only: use that, or localhost"
-            await Response(text, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
+            await Response(FOREIGN_HOST, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
         else:
             await self._app(scope, exchange.receive, exchange.send)
 
     def _is_by_foreign_name(self, scope: Message) -> bool:
-        """Whether a web page may have pointed its own name at this machine (DNS rebinding)."""
-        try:
-            host = urlsplit("//" + dict(scope["headers"]).get(b"host", b"").decode()).hostname
-            if host and host not in ("localhost", self._host.lower()):
-                ipaddress.ip_address(host)
-        except ValueError:
-            return True
-        return False
+        return has_foreign_host(scope, self._allowed_hosts)
 
 
 class _Exchange:
@@ -196,14 +230,19 @@ class _Exchange:
         self._stream = stream
         self._http = h11.Connection(h11.SERVER, HEAD_BYTES_MAX)
         self._wants_body = True
+        self._buffered = b""
+        self._unread_bytes = 0
 
     async def read_head(self, turn: anyio.Lock) -> Message:
         head = b""
         while not _HEAD_END.search(head):
-            head += (data := await self._stream.receive(_READ_BYTES))
+            checked = len(head)
+            head += await self._stream.receive(_READ_BYTES)
+            if end := _HEAD_END.search(head):
+                head, self._buffered = head[: end.end()], head[end.end() :]
             if len(head) > HEAD_BYTES_MAX or head.count(b"\n") > HEAD_LINES_MAX:
                 raise h11.RemoteProtocolError("", HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
-            if _UNUSUAL.search(head, len(head) - len(data) - _BLANKS_MAX):
+            if _UNUSUAL.search(head, checked - _BLANKS_MAX):
                 raise h11.RemoteProtocolError("")
             async with turn:
                 await anyio.sleep(_PAUSE_S)
@@ -211,6 +250,7 @@ class _Exchange:
         request = self._http.next_event()
         assert isinstance(request, h11.Request), "h11 ends a head where _HEAD_END does"
         self._wants_body = request.method != b"HEAD"
+        self._unread_bytes = int(dict(request.headers).get(b"content-length", 0))
         path, _, query = request.target.partition(b"?")
         return {
             "type": "http",
@@ -223,7 +263,13 @@ class _Exchange:
         }
 
     async def receive(self) -> Message:
-        return {"type": "http.request"}
+        """Return the next part of the body. Chunked bodies are costly to parse, and ignored."""
+        if self._unread_bytes and not self._buffered:
+            await anyio.sleep(_PAUSE_S)
+            self._buffered = await self._stream.receive()
+        body, self._buffered = self._buffered[: self._unread_bytes], b""
+        self._unread_bytes -= len(body)
+        return {"type": "http.request", "body": body, "more_body": self._unread_bytes > 0}
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":

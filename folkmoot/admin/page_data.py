@@ -5,6 +5,7 @@ No key, value or message of a resource is among it. The shapes are the page's ow
 
 from __future__ import annotations
 
+import json
 import math
 from collections.abc import Mapping
 from contextlib import suppress
@@ -56,10 +57,12 @@ Answer = Mapping[str, Any] | FolkmootError
 
 
 class Parameters:
-    """What stands behind the question mark of a request."""
+    """The parameters of a request, from its query string and its JSON body."""
 
-    def __init__(self, query: bytes) -> None:
+    def __init__(self, query: bytes, body: bytes = b"") -> None:
         self._given = dict(parse_qsl(query.decode(errors="replace")))
+        if body:
+            self._given |= _body_fields(body)
 
     def text(self, name: str) -> str:
         """Return one of them; empty where it is missing."""
@@ -71,6 +74,15 @@ class Parameters:
         if not (text.isdecimal() and len(text) < 19):
             raise UsageError(f"{name} is {text[:40]!r}: a number is needed")
         return int(text)
+
+
+def _body_fields(body: bytes) -> dict[str, str]:
+    with suppress(ValueError, RecursionError, TypeError):
+        fields = json.loads(body, parse_int=str)
+        if isinstance(fields, dict):
+            "".join(fields.values()).encode()  # rejects other types, and lone surrogates
+            return fields
+    raise UsageError("the request body must be a JSON object of Unicode strings and integers")
 
 
 _BY_RIGHTS = ("differing", "storage", *UNNAMED)

@@ -95,7 +95,7 @@ class Conversation:
         frame = encode(FrameType.READ, 1, consistency, 0, 0, [[resource, name, [*arguments]]])
         return _value(await self._exchange(frame))
 
-    async def command(self, resource: int, name: str, *arguments: object) -> Any:
+    async def command(self, resource: int | list[Any], name: str, *arguments: object) -> Any:
         """Do a command, in a session of its own. Raises OutcomeUnknown if no answer comes."""
         await self.read(DIRECTORY, "count", consistency="linearizable")  # now it has an identity
         who = f"{self._connection.identity or 'an operator'} (on the page)"
@@ -108,7 +108,14 @@ class Conversation:
             raise OutcomeUnknown(f"{error}: look whether it was done") from None
         with suppress(FolkmootError):  # else it expires
             await self._exchange(encode(FrameType.CLOSE_SESSION, session), FrameType.SESSION_ENDED)
-        return _value(answer)
+        result = _value(answer)
+        return result if isinstance(resource, int) else result[1]  # by name, the ID comes first
+
+    def audit(self, operation: str, name: str, outcome: str) -> None:
+        """Record that the caller edited a resource."""
+        self.server.replica.gatekeeper.audit(
+            "admin", self._connection, operation=operation, name=name, outcome=outcome
+        )
 
     async def _exchange(self, frame: bytes, *wanted: int) -> list[Any]:
         link, frames, self._hello = self._link, self._hello + frame, b""

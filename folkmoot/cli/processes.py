@@ -83,7 +83,11 @@ class LocalServer:
     def arguments(self) -> list[str]:
         """What starts it, behind `folkmoot`."""
         machines = [f"--machine={machine}" for machine in self.machines]
-        page = [f"--set=admin.listen={self.admin_address}", "--set=admin.anonymous_actions=true"]
+        page = [
+            f"--set=admin.listen={self.admin_address}",
+            "--set=admin.anonymous_actions=true",
+            "--set=admin.browse_data=true",
+        ]
         more = [*machines, *(page if self.admin_address else ())]
         return ["server", "--config", str(self.config_path), *more]
 
@@ -193,7 +197,7 @@ class LocalCluster:
         members = [server.member for server in self.servers]
         taken = {one.client_address for one in members} | {one.peer_address for one in members}
         for server in self.servers:
-            port = int(server.member.client_address.rpartition(":")[2]) + ADMIN_PORT_OFFSET
+            port = parse_address(server.member.client_address)[1] + ADMIN_PORT_OFFSET
             while (address := f"{HOST}:{port}") in taken or port > 65_535 or why_taken(address):
                 (port,) = free_ports(1)
             server.admin_address = address
@@ -434,7 +438,7 @@ def read_layout(directory: Path, nodes: int | None, port: int | None) -> list[Me
         return []
     given = config_sources.from_document(path.read_text(), str(path))
     members: list[Member] = list(given["members"].value)
-    there = int(members[0].client_address.rpartition(":")[2])
+    there = parse_address(members[0].client_address)[1]
     if nodes not in (None, len(members)) or port not in (None, 0, there):
         raise ConfigError(
             f"{directory} holds a cluster of {len(members)} nodes at port {there}: omit --nodes "

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import signal
 import sys
 import threading
@@ -234,7 +233,7 @@ def member_config(
 def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[str, object]:
     """Return the settings of a server that joins."""
     return {
-        "join.addresses": None if join is None else re.sub("^folkmoots?://", "", join),
+        "join.addresses": join,
         "join.replaces": replaces,
         "join.votes": False if reader else None,
     }

@@ -1,0 +1,109 @@
+"""The data browser's edits. Each runs with the caller's permissions, and is audited."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from anyio import to_thread
+
+from folkmoot.admin.data_sources import Source, source_to_edit
+from folkmoot.admin.data_values import Encoding, encoding_of, parse_integer
+from folkmoot.admin.page_data import Parameters
+from folkmoot.admin.questions import Conversation
+from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, CodecClaim
+from folkmoot.core.errors import ConditionFailed, FolkmootError, OutcomeUnknown, UsageError
+from folkmoot.core.levels import PROGRAM, level_of
+from folkmoot.primitives.map_machine import KEEP
+from folkmoot.transport.codec import pack
+
+_TREE_PATH = re.compile(r"(/[^/]+)+")
+
+
+async def set_entry(talk: Conversation, given: Parameters) -> str:
+    """Store a value if its key still has the given version. Version 0 creates the key."""
+    source = await source_to_edit(talk, given, "create", "update")
+    encoding = await encoding_of(source, given)
+    await _apply(
+        source, "set_entry", await _set_command(source, given, encoding), codec=encoding.name
+    )
+    return "Saved."
+
+
+async def delete_entry(talk: Conversation, given: Parameters) -> str:
+    """Delete a key if it still has the given version."""
+    source = await source_to_edit(talk, given, "delete")
+    key, version = given.text("key"), given.number("version")
+    if source.type == "tree":  # `cut` checks for children itself, but takes no version
+        children, *_ = await talk.read(source.id, "page", f"{key}/", "", None, 1, False)
+        if children:
+            raise ConditionFailed(f"{key!r} has children: delete them first")
+    await _apply(source, "delete_entry", ["delete", key, version])
+    return "Deleted."
+
+
+async def retry_dead(talk: Conversation, given: Parameters) -> str:
+    """Return a dead letter to its queue."""
+    source = await source_to_edit(talk, given, "retry")
+    await _apply(source, "retry_dead", ["retry", given.number("key")])
+    return "The item is back in the queue."
+
+
+async def discard_dead(talk: Conversation, given: Parameters) -> str:
+    """Delete an item if it is still a dead letter."""
+    source = await source_to_edit(talk, given, "discard")
+    await _apply(source, "discard_dead", ["discard_dead", given.number("key")])
+    return "The item was discarded."
+
+
+EDITS = set_entry, delete_entry, retry_dead, discard_dead
+"""Each is at /do/NAME."""
+
+
+async def _set_command(source: Source, given: Parameters, encoding: Encoding) -> list[Any]:
+    text = given.text("text")
+    if source.type == "counter":
+        return ["compare_and_set", parse_integer(given.text("version")), parse_integer(text)]
+    key, version = given.text("key") if source.kind.has_keys else "", given.number("version")
+    if source.type == "set":
+        data = b""
+    elif source.type == "counter_map":
+        data = pack(parse_integer(text))
+    else:
+        data = await to_thread.run_sync(encoding.parse, text)
+    if version:
+        return ["set", key, data, KEEP, version]
+    if source.type != "tree":
+        return ["create", key, data]
+    if not _TREE_PATH.fullmatch(key):
+        raise UsageError(f'the path {key!r:.80} is invalid: write "/a/b", with no "/" at the end')
+    return ["grow", key, data]
+
+
+def _reference(source: Source, codec: str) -> int | list[Any]:
+    """Refer to the resource so that its first value records the codec, as a client's would."""
+    # Below this level the claim is dropped, and a name alone could recreate a deleted resource.
+    level = level_of(source.talk.server.replica.multiplexer.levels, PROGRAM)
+    if not codec or source.codec or not source.kind.has_codec or level < CODEC_LEVEL:
+        return source.id
+    return [source.name, source.type, 1, {CODEC_KEY: [*CodecClaim(codec, resource_id=source.id)]}]
+
+
+async def _apply(source: Source, operation: str, command: list[Any], codec: str = "") -> None:
+    """Run `[name, *arguments]`, and audit it unless it certainly had no effect."""
+    target = _reference(source, codec)
+    outcome: str | None = "unknown"  # also if the request is cancelled
+    try:
+        result = await source.talk.command(target, *command)
+        outcome = "applied" if result else None
+    except FolkmootError as error:
+        if not isinstance(error, OutcomeUnknown):
+            outcome = None
+        raise
+    finally:
+        if outcome:
+            source.talk.audit(operation, source.name, outcome)
+    if not result:
+        is_new = command[0] in ("create", "grow")
+        problem = "already exists" if is_new else "has changed or is gone"
+        raise ConditionFailed(f"this entry of {source.name!r} {problem}: check its current state")

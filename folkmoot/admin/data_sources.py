@@ -1,0 +1,198 @@
+"""How the data browser lists and fetches the entries of each resource type.
+
+Every query names a resource by ID and uses no session, so browsing cannot create anything.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import attrs
+
+from folkmoot.admin.page_data import Parameters
+from folkmoot.admin.questions import Conversation
+from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.errors import ConditionFailed, UsageError
+from folkmoot.transport.codec import pack
+
+PAGE_ROWS = 50
+
+
+@attrs.frozen
+class Entry:
+    """A stored value, and the details that the page shows next to it."""
+
+    key: str
+    data: bytes
+    details: dict[str, object] = attrs.field(factory=dict)
+
+
+class Page(NamedTuple):
+    """Consecutive entries, and the `start` parameter of the next page, if there is one."""
+
+    entries: list[Entry]
+    next: str | None = None
+
+
+@attrs.frozen
+class Source:
+    """A resource, accessed with the caller's permissions. This base class reads the map family."""
+
+    talk: Conversation
+    name: str
+    id: int
+    type: str
+    codec: str
+    """The recorded codec, or an empty string."""
+
+    @property
+    def kind(self) -> Kind:
+        """What the browser offers for this resource's type."""
+        return KINDS[self.type]
+
+    async def page(self, given: Parameters) -> Page:
+        """Return the page at `start`, from this server's state. It needs no leader."""
+        keys, values, has_more = await self.talk.read(
+            self.id, "page", given.text("prefix"), given.text("start"), None, PAGE_ROWS, True
+        )
+        entries = [self._listed(key, data) for key, data in zip(keys, values, strict=True)]
+        return Page(entries, keys[-1] + "\0" if has_more else None)
+
+    async def entry(self, given: Parameters) -> Entry | None:
+        """Return the entry at `key`, or None."""
+        found = await self.talk.read(self.id, "entry", given.text("key"))
+        if found is None:
+            return None
+        data, version, ttl_ms = found
+        details = {"version": str(version), "ttl": ttl_ms and ttl_ms / 1000}
+        return Entry(given.text("key"), data, details)
+
+    def _listed(self, key: str, data: bytes) -> Entry:
+        return Entry(key, data)
+
+
+class _Pairs(Source):
+    """A multimap, whose stored keys end with a digest of the value."""
+
+    def _listed(self, key: str, data: bytes) -> Entry:
+        return Entry(key, data, {"label": key.partition("\0")[0]})
+
+
+class _Counter(Source):
+    """A counter, whose value also serves as its version."""
+
+    async def page(self, given: Parameters) -> Page:
+        return Page([Entry("", pack(await self.talk.read(self.id, "get")))])
+
+    async def entry(self, given: Parameters) -> Entry:
+        value = await self.talk.read(self.id, "get")
+        return Entry("", pack(value), {"version": str(value)})
+
+
+class _List(Source):
+    async def page(self, given: Parameters) -> Page:
+        start = _start(given)
+        stop = start + PAGE_ROWS
+        values, length = await self.talk.read(self.id, "slice", start, stop)
+        entries = [Entry(str(index), data) for index, data in enumerate(values, start)]
+        return Page(entries, str(stop) if stop < length else None)
+
+    async def entry(self, given: Parameters) -> Entry | None:
+        index = given.number("key")
+        values, _ = await self.talk.read(self.id, "slice", index, index + 1)
+        return Entry(str(index), values[0]) if values else None
+
+
+class _Messages(Source):
+    async def page(self, given: Parameters) -> Page:
+        messages, has_more = await self.talk.read(self.id, "tail", _start(given) or None, PAGE_ROWS)
+        unix_ms = self.talk.server.replica.multiplexer.journal.unix
+        entries = [
+            Entry(str(revision), data, {"time": unix_ms(time, revision) / 1000})
+            for revision, time, data in messages
+        ]
+        return Page(entries, entries[-1].key if has_more else None)
+
+    async def entry(self, given: Parameters) -> Entry | None:
+        wanted = given.number("key")
+        *_, found = await self.talk.read(self.id, "read", wanted - 1, 1)
+        return Entry(str(wanted), found[0][2]) if found and found[0][0] == wanted else None
+
+
+class _DeadLetters(Source):
+    async def page(self, given: Parameters) -> Page:
+        items = await self.talk.read(self.id, "dead", _start(given), PAGE_ROWS)
+        entries = [
+            Entry(str(item), data, {"attempts": attempts, "reason": reason})
+            for item, data, attempts, reason in items
+        ]
+        # A short page is not necessarily the last: pages also have a size limit.
+        has_more = items and await self.talk.read(self.id, "dead", items[-1][0], 1)
+        return Page(entries, entries[-1].key if has_more else None)
+
+    async def entry(self, given: Parameters) -> Entry | None:
+        wanted = given.number("key")
+        found = await self.talk.read(self.id, "dead", wanted - 1, 1)
+        return Entry(str(wanted), found[0][1]) if found and found[0][0] == wanted else None
+
+
+def _start(given: Parameters) -> int:
+    return given.number("start") if given.text("start") else 0
+
+
+class Kind(NamedTuple):
+    """What the browser offers for a resource type."""
+
+    title: str
+    edits: tuple[str, ...] = ()
+    source: type[Source] = Source
+    has_keys: bool = True
+    fixed_codec: str = ""
+
+    @property
+    def has_codec(self) -> bool:
+        """Whether the application chooses the codec."""
+        return not self.fixed_codec
+
+
+_ALL_EDITS = "create", "update", "delete"
+KINDS = {
+    "map": Kind("Keys", _ALL_EDITS),
+    "sorted_map": Kind("Keys", _ALL_EDITS),
+    "counter_map": Kind("Counters", _ALL_EDITS, fixed_codec="msgpack"),
+    "tree": Kind("Nodes", _ALL_EDITS),
+    "value": Kind("Value", _ALL_EDITS, has_keys=False),
+    "set": Kind("Elements", ("create", "delete"), fixed_codec="bytes"),
+    # The digest in a pair's key depends on the application's type, which the server lacks.
+    "multi_map": Kind("Pairs", ("delete",), _Pairs),
+    "group": Kind("Members"),
+    "registry": Kind("Instances", fixed_codec="msgpack"),
+    "counter": Kind("Value", ("update",), _Counter, has_keys=False, fixed_codec="msgpack"),
+    # Items have no version, so an edit could overwrite one that has moved to the same index.
+    "list": Kind("Items", (), _List, has_keys=False),
+    "topic": Kind("Latest messages", (), _Messages, has_keys=False),
+    "queue": Kind("Dead letters", ("retry", "discard"), _DeadLetters, has_keys=False),
+}
+
+
+async def find_source(
+    talk: Conversation, name: str, consistency: str = "sequential"
+) -> Source | None:
+    """Return the resource with this name, or None if there is none with data to browse."""
+    row = await talk.read(DIRECTORY, "find_codec", name, consistency=consistency)
+    if row is None or row[1] not in KINDS:
+        return None
+    return KINDS[row[1]].source(talk, name, *row)
+
+
+async def source_to_edit(talk: Conversation, given: Parameters, *edits: str) -> Source:
+    """Return the resource that the caller saw, if it still exists and supports one of the edits."""
+    name, seen = given.text("name"), given.number("id")
+    source = await find_source(talk, name, "linearizable")
+    if source is None or source.id != seen:
+        raise ConditionFailed(f"{name!r} was deleted or replaced, so nothing changed: reload it")
+    if set(edits).isdisjoint(source.kind.edits):
+        raise UsageError(
+            f"the console cannot {edits[-1]} entries of {source.type} {name!r}: use the library"
+        )
+    return source

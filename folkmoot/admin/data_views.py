@@ -1,0 +1,50 @@
+"""What the data browser shows. The response shapes belong to the page, and may change."""
+
+from __future__ import annotations
+
+from anyio import lowlevel, to_thread
+
+from folkmoot.admin.data_sources import find_source
+from folkmoot.admin.data_values import encoding_of
+from folkmoot.admin.page_data import Parameters
+from folkmoot.admin.questions import Conversation
+
+
+async def entries(talk: Conversation, given: Parameters) -> object:
+    """Return one page of a resource's data, or None if there is none to browse."""
+    source = await find_source(talk, given.text("name"))
+    if source is None:
+        return None
+    page, encoding = await source.page(given), await encoding_of(source, given)
+    rows = []
+    for one in page.entries:
+        rows.append({"key": one.key, **one.details, **encoding.preview(one.data)})
+        await lowlevel.checkpoint()  # let the server run between values
+    return {
+        "name": source.name,
+        "id": source.id,
+        "type": source.type,
+        "title": source.kind.title,
+        "edits": source.kind.edits,
+        "has_keys": source.kind.has_keys,
+        "has_codec": source.kind.has_codec,
+        "may_edit": talk.may("write", source.name),
+        "codec": encoding.name,
+        "codec_label": encoding.label,
+        "codec_warning": encoding.warning,
+        "rows": rows,
+        "next": page.next,
+    }
+
+
+async def entry(talk: Conversation, given: Parameters) -> object:
+    """Return one value with its version, or None if it does not exist."""
+    source = await find_source(talk, given.text("name"), "linearizable")
+    if source is None or (found := await source.entry(given)) is None:
+        return None
+    encoding = await encoding_of(source, given)
+    return {"id": source.id, **found.details, **await to_thread.run_sync(encoding.full, found.data)}
+
+
+READS = entries, entry
+"""Each is at /data/NAME."""

@@ -1,0 +1,138 @@
+"""The data browser in Chromium, on real servers. `--rewrite` updates its screenshot."""
+
+import pytest
+from playwright.sync_api import expect
+
+import folkmoot.sync
+from tests.e2e import test_page
+from tests.e2e.test_page import HOSTILE, PICTURES
+
+pytestmark = [*test_page.pytestmark, pytest.mark.slow]
+scene = test_page.scene
+
+
+@pytest.fixture
+def cluster(scene):
+    with folkmoot.sync.open(scene.cluster.url) as opened:
+        yield opened
+
+
+def press(parent, name):
+    parent.get_by_role("button", name=name, exact=True).click()
+
+
+def check_layout(page, path):
+    """Check that nothing overflows, and leave screenshots for inspection."""
+    for width in 360, 1200:
+        page.set_viewport_size({"width": width, "height": 640})
+        page.screenshot(path=f"{path}-{width}.png")
+        assert page.evaluate("document.documentElement.scrollWidth") == width
+
+
+def test_an_edit_survives_refreshes_and_conflicts(scene, cluster, tmp_path, rewrite):
+    page, flags = scene.page, cluster.map("flags")
+    editor, text = page.locator("#editor"), page.get_by_label("Value as JSON")
+    value = {"on": False, "seed": 2**63 + 1, "salt": b"\0\xff", "share": 1.0}
+    flags.set("checkout/beta", value, ttl=3600)
+    flags.set_many(
+        {"banner": "Maintenance at noon", "regions": ["eu", "us"], "terms": "ü" * 30_000}
+    )
+    scene.go("resource?name=flags")
+    expect(scene.part("Data")).to_contain_text("too large to preview")
+    check_layout(page, tmp_path / "keys")
+    if rewrite:
+        page.screenshot(
+            path=PICTURES / "data.png", clip={"x": 0, "y": 0, "width": 1200, "height": 470}
+        )
+    press(page.get_by_role("row", name="checkout/beta"), "Edit")
+    expect(editor).to_contain_text("expires in")
+    draft = text.input_value().replace("false", "true")
+    text.fill("oops")
+    press(editor, "Save")
+    expect(editor).to_contain_text("not valid JSON")
+    text.fill(draft)
+    flags.set("checkout/beta", "theirs", ttl=3600)
+    expect(editor).to_contain_text("theirs")
+    expect(text).to_have_value(draft)
+    expect(text).to_be_focused()
+    expect(editor.get_by_role("button", name="Save")).to_be_disabled()
+    check_layout(page, tmp_path / "conflict")
+    press(editor, "Keep my edit")
+    press(editor, "Save")
+    expect(editor).to_be_hidden()
+    saved = flags.entry("checkout/beta")
+    assert repr(saved.value) == repr(value | {"on": True})
+    assert 3000 < saved.ttl < 3600
+
+    press(page.get_by_role("row", name="terms"), "Edit")  # a body of several reads
+    text.fill('"' + " é" * 50_000 + '"')
+    press(editor, "Save")
+    expect(editor).to_be_hidden()
+    assert flags.get("terms") == " é" * 50_000
+    press(page.get_by_role("row", name="terms"), "Edit")
+    expect(editor).to_contain_text("too large to edit")
+    press(editor, "Delete")
+    press(page.locator("#question"), "Delete")
+    expect(editor).to_be_hidden()
+    assert flags.get("terms") is None
+
+
+def test_search_paging_and_other_types(scene, cluster, tmp_path):
+    page, data, users = scene.page, scene.part("Data"), cluster.map("users", codec="json")
+    users.set_many({f"u/{n:02}": n for n in range(60)})
+    scene.go("resource?name=users")
+    scene.click("Next page →")
+    expect(data.locator("tbody tr")).to_have_count(10)
+    page.get_by_role("searchbox").press_sequentially("u/04", delay=250)
+    expect(data.locator("[data-label=Value]")).to_have_text(["4"])
+    page.get_by_label("Codec").select_option("msgpack")
+    expect(data.locator("[data-label=Value]")).to_have_text(["52"])
+    page.get_by_label("Codec").select_option("")
+    expect(data).to_contain_text("json (recorded)")
+    page.get_by_role("searchbox").fill(HOSTILE)
+    press(data, "Add")
+    page.get_by_label("Value as JSON").fill(f'"{HOSTILE}"')
+    press(page, "Save")
+    expect(data.locator("code")).to_have_text([HOSTILE, f'"{HOSTILE}"'])
+    assert users.get(HOSTILE) == HOSTILE
+
+    scene.go("resource?name=events")
+    for number in 1, 2:
+        cluster.topic("events").publish({"order": number})
+        expect(data.locator("code").first).to_have_text(f'{{"order": {number}}}')
+    check_layout(page, tmp_path / "topic")
+    with cluster.group("web").join({"zone": "eu"}, name=HOSTILE):
+        scene.go("resource?name=web")
+        expect(data).to_contain_text(HOSTILE)
+    queue = cluster.queue("mail")
+    queue.put("welcome")
+    queue.obtain().fail(is_hopeless=True, reason=HOSTILE)
+    scene.go("resource?name=mail")
+    expect(data).to_contain_text(HOSTILE)
+    page.emulate_media(color_scheme="dark")
+    check_layout(page, tmp_path / "queue")
+    scene.do(data, "Retry", "back in the queue")
+    assert queue.get(timeout=30) == "welcome"
+
+
+@pytest.mark.parametrize("scene", [True], indirect=True)
+def test_the_tokens_permissions_decide(scene):
+    page = scene.page
+    for line in "access on", "access allow guest x read", "set x k old", "set wages k v":
+        scene.run(line)
+    scene.go("resource?name=x")
+    page.get_by_label("Token").fill(scene.run("token issue guest"))
+    press(page, "Sign in")
+    expect(page.get_by_role("button", name="Add")).to_be_disabled()
+    assert page.evaluate("requestData('data/entries', {name: 'wages'}).catch(e => e.status)") == 403
+    press(page, "View")
+    expect(page.get_by_label("Value as JSON")).to_have_value('"old"')
+    page.evaluate("submitEntry('set_entry', {text: '1'})")
+    expect(page.locator("#editor")).to_contain_text("client/guest lacks the right 'write'")
+    press(page, "Close")
+    scene.run("access allow guest x write")
+    press(page, "Edit")
+    page.get_by_label("Value as JSON").fill('"new"')
+    press(page, "Save")
+    expect(page.get_by_role("status")).to_contain_text("Saved")
+    assert scene.run("get x k") == "new"
