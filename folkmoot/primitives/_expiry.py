@@ -3,8 +3,8 @@
 Pure: no I/O, no clock, no randomness.
 
     above 0     milliseconds of log time
-    FOREVER     no expiry
-    KEEP        the key's current expiry
+    0           no expiry (FOREVER)
+    -1          the key's current expiry (KEEP)
     EPOCH - t   the Unix time t, in milliseconds (feature level 3)
 
 One argument carries all four, so compaction and restore treat both clocks alike.
@@ -19,8 +19,6 @@ from folkmoot.core.state.deadlines import WALL, WallDeadline
 from folkmoot.core.state.machine import QueryContext
 from folkmoot.core.state.signature import DURATION_MAX_MS, Between
 
-FOREVER = 0
-KEEP = -1
 EPOCH = -2
 TimeToLive = Annotated[int, Between(EPOCH - DURATION_MAX_MS, DURATION_MAX_MS)]
 

@@ -21,11 +21,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from folkmoot.primitives._expiry import FOREVER as FOREVER
-
 Expiry = tuple[int, int, int]
 """The deadline (log time in ms, or WALL + Unix time), and the owner: index and ordinal."""
 
+FOREVER = 0
+"""As a time to live: none."""
 SETS = frozenset({"set", "create", "replace", "get_and_set"})
 """Commands with (key, value, ttl, ...). One that owns anything has succeeded: it is a plain set."""
 KEPT = "kept"

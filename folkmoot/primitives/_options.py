@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from datetime import datetime
 from numbers import Real
-from typing import TypedDict
+from typing import Protocol, TypedDict, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
@@ -15,6 +14,21 @@ from folkmoot.primitives._expiry import EPOCH
 
 _UNIX_MAX_S = 253_402_387_200
 """The end of the year 9999 in any time zone. A larger number is probably in milliseconds."""
+
+
+@runtime_checkable
+class DateTime(Protocol):
+    """The part of `datetime` that is needed here. The class itself would give access to a clock."""
+
+    def timestamp(self) -> float:
+        """Return the Unix time in seconds."""
+
+    def utcoffset(self) -> object:
+        """Return `None` if there is no time zone."""
+
+
+Timestamp = float | DateTime
+"""A Unix time in seconds, or an aware `datetime`."""
 
 
 class ReadOptions(TypedDict, total=False):
@@ -39,7 +53,7 @@ class WriteOptions(TypedDict, total=False):
     """
 
 
-def time_to_live(ttl: Duration | None, expires_at: float | datetime | None = None) -> int:
+def time_to_live(ttl: Duration | None, expires_at: Timestamp | None = None) -> int:
     """Return an expiry as machines take it: see `_expiry.py`."""
     if expires_at is not None:
         if ttl is not None:
@@ -55,7 +69,7 @@ def time_to_live(ttl: Duration | None, expires_at: float | datetime | None = Non
 
 def _unix_ms(expires_at: object) -> int:
     unix_s = math.nan
-    if isinstance(expires_at, datetime):
+    if isinstance(expires_at, DateTime):
         if expires_at.utcoffset() is None:
             raise UsageError(f"expires_at={expires_at!r} has no time zone: pass an aware datetime")
         unix_s = max(expires_at.timestamp(), 0)

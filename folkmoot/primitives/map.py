@@ -25,7 +25,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from datetime import datetime
 from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
@@ -50,6 +49,7 @@ from folkmoot.primitives._old_servers import explain_expires_at
 from folkmoot.primitives._options import (
     Fence,
     ReadOptions,
+    Timestamp,
     WriteOptions,
     time_to_live,
 )
@@ -171,7 +171,7 @@ class Map(Proxy, Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -208,7 +208,7 @@ class Map(Proxy, Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap a key's value atomically. Watchers receive `Changed`.
@@ -242,7 +242,7 @@ class Map(Proxy, Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int | None:
@@ -273,7 +273,7 @@ class Map(Proxy, Watchable, Generic[V]):
         *,
         if_value: V | _Unset = _UNSET,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
@@ -315,7 +315,7 @@ class Map(Proxy, Watchable, Generic[V]):
         values: Mapping[str, V],
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set several keys atomically.
@@ -440,7 +440,7 @@ class Map(Proxy, Watchable, Generic[V]):
         key: str,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.

@@ -66,10 +66,11 @@ from folkmoot.primitives._expiry import (
     wall_deadline,
     wall_now,
 )
-from folkmoot.primitives._expiry import KEEP as KEEP
 from folkmoot.primitives._map_compaction import FOREVER, SETS, Expiry, living, owner_in, trimmed
 from folkmoot.primitives._subscriptions import MISSED, SubscribedMachine
 
+KEEP = -1
+"""As a time to live: what the key has now."""
 ANY = -1
 """As a version that is asked for: no matter."""
 Many = Annotated[dict[Key, Value], Count(1 << 19)]
@@ -318,11 +319,11 @@ class MapMachine(SubscribedMachine):
     @needs_level(lambda key, ttl=FOREVER: 3 if ttl < FOREVER else 1)
     def touch(self, context: Context, key: Key, ttl: TimeToLive = FOREVER) -> int | None:
         """Give a key a new time to live. Returns the revision, or None where it is absent."""
+        if ttl == KEEP:
+            raise BadCommand("touch: ttl is -1: pass a new expiry, or 0 for none")
         if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
             return None
         context.accept()
-        if ttl == KEEP:
-            return context.index
         if ttl:
             context.retain()
         self._limit(context, key, ttl)

@@ -7,7 +7,6 @@ a key "key\\0digest of the value", so to add one costs the same however many the
 from __future__ import annotations
 
 import hashlib
-from datetime import datetime
 from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.client.deadline import Deadline
@@ -16,7 +15,7 @@ from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
 from folkmoot.primitives._old_servers import lacks_query
-from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
 from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_watch import MapChange
@@ -53,7 +52,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -84,7 +83,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         value: V,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove a pair's expiry without notifying watchers.
@@ -244,6 +243,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
 
     def _pair(self, key: str, value: V) -> str:
         values = self._map._values  # noqa: SLF001 - of the same kit
+        values._derive_key = _with_digest  # noqa: SLF001 - of the same kit
         return pair_key(key, values.essence(values.encode(key, value)))
 
 
@@ -251,6 +251,11 @@ def pair_key(key: str, essence: bytes) -> str:
     """Return the stored key of a pair, given the canonical bytes of its value."""
     digest = hashlib.blake2b(essence, digest_size=16).hexdigest()
     return f"{_checked(key)}{_BETWEEN}{digest}"
+
+
+def _with_digest(pair: str, essence: bytes) -> str:
+    """Return a stored key with the digest of another encoding of its value."""
+    return pair_key(pair.partition(_BETWEEN)[0], essence)
 
 
 def _checked(key: str) -> str:

@@ -6,14 +6,13 @@ What a map promises for its keys holds for the elements: see `map.py`.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
 from typing import TYPE_CHECKING, Any, Unpack
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
-from folkmoot.primitives._options import ReadOptions, WriteOptions
+from folkmoot.primitives._options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
 from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map_machine import KEEP
@@ -45,7 +44,7 @@ class Set(Mapped[bytes], Watchable):
         element: str,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -89,7 +88,7 @@ class Set(Mapped[bytes], Watchable):
         element: str,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove an element's expiry without notifying watchers.

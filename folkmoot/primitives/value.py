@@ -6,13 +6,12 @@ What a map promises for a key holds for it: see `map.py`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import datetime
 from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.types import Duration
 from folkmoot.core.usage_hints import instead
 from folkmoot.primitives._mapped import Mapped
-from folkmoot.primitives._options import Fence, ReadOptions, WriteOptions
+from folkmoot.primitives._options import Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives._watch import BUFFER_EVENTS, Watch
 from folkmoot.primitives.callbacks import Watchable
 from folkmoot.primitives.map import MODIFY_ATTEMPTS, Deletion
@@ -61,7 +60,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -92,7 +91,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap the value atomically.

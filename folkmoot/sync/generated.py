@@ -40,7 +40,7 @@ from folkmoot.primitives import topic as _topic
 from folkmoot.primitives import tree as _tree
 from folkmoot.primitives import value as _value
 from folkmoot.primitives._held import HeldChange, HeldDescription
-from folkmoot.primitives._options import Fence, ReadOptions, WriteOptions
+from folkmoot.primitives._options import Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives._subscription import BUFFER_MESSAGES
 from folkmoot.primitives._values import Codec, CodecName
 from folkmoot.primitives._watch import BUFFER_EVENTS
@@ -156,7 +156,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -198,7 +198,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap a key's value atomically. Watchers receive `Changed`.
@@ -226,7 +226,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int | None:
@@ -257,7 +257,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         *,
         if_value: V | _Unset = _UNSET,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it exists, optionally as a compare-and-swap.
@@ -284,7 +284,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         values: Mapping[str, V],
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set several keys atomically.
@@ -380,7 +380,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         key: str,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.
@@ -1326,7 +1326,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         "release": "term.resign()",
     }
 )
-class Election(Proxy[_election.Election[V]], Generic[V]):
+class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
     """Leader election among candidates in any number of processes.
 
     Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
@@ -2130,7 +2130,7 @@ class IdGenerator(Proxy[_id_generator.IdGenerator]):
         "len": "items.size()",
     }
 )
-class List(Proxy[_list.List[V]], Generic[V]):
+class List(Watchable, Proxy[_list.List[V]], Generic[V]):
     """A small distributed list of up to 10,000 values and 1 MiB.
 
     Create one with `cluster.list(name)`. An index refers to the list at the moment the operation is
@@ -2321,7 +2321,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -2350,7 +2350,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         value: V,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove a pair's expiry without notifying watchers.
@@ -3039,7 +3039,7 @@ class Set(Watchable, Proxy[_set.Set]):
         element: str,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -3079,7 +3079,7 @@ class Set(Watchable, Proxy[_set.Set]):
         element: str,
         ttl: Duration | None = None,
         *,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Replace or remove an element's expiry without notifying watchers.
@@ -3516,7 +3516,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
         **options: Unpack[WriteOptions],
@@ -3549,7 +3549,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         value: V,
         *,
         ttl: Duration | None = None,
-        expires_at: float | datetime | None = None,
+        expires_at: Timestamp | None = None,
         **options: Unpack[WriteOptions],
     ) -> V | None:
         """Swap the value atomically.

@@ -84,7 +84,7 @@ def _may_remove(entry: Entry | None) -> Iterator[Entry | None]:
 
 def _touch(entry: Entry | None, ttl: int) -> Iterator[Entry]:
     if entry is not None:
-        yield entry if ttl == KEEP_TTL else entry._replace(expires=ttl != 0)
+        yield entry._replace(expires=ttl != 0)
 
 
 def _add(entry: Entry | None, amount: int, total: Any, version: Any) -> Iterator[Entry]:
