@@ -518,11 +518,11 @@ class Map(Proxy, Watchable, Generic[V]):
         attempts: int,
         fence: Fence | None,
         timeout: Duration | None,
-        keep_unknown: bool = False,
+        keep_unknown: bool,
     ) -> V | None:
         """Do what `modify` says, where the function cannot be called here: it is a thread's."""
         left = Deadline(timeout)
-        integer(attempts, "attempts", 1)
+        attempts = integer(attempts, "attempts", 1)
         async with turn(self._resource, self._key(key), left):
             for failures in range(1, attempts + 1):
                 begun = anyio.current_time()
@@ -826,7 +826,7 @@ class Map(Proxy, Watchable, Generic[V]):
     ) -> Found:
         """Read a range: by one query if one page will do, else as a watch reads it."""
         if limit is not None:
-            integer(limit, "limit", 1)
+            limit = integer(limit, "limit", 1)
         left = Deadline(options.get("timeout"))
         page = (where.prefix, where.start, where.stop, limit or PAGE_KEYS_MAX, with_values)
         (keys, values, more), revision = await self._read(MapMachine.page, *page, **options)

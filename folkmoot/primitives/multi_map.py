@@ -262,4 +262,4 @@ def _checked(key: str) -> str:
     """Return the key. Raises UsageError where it cannot be one."""
     if not isinstance(key, str) or _BETWEEN in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")
-    return key
+    return str.__str__(key)  # an enum member would format as its name
