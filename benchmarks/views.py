@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import timeit
 from dataclasses import dataclass
+from typing import Any
 
 import folkmoot.sync
 
@@ -17,6 +18,14 @@ class Flag:
     """An immutable typed value."""
 
     on: bool
+
+
+VALUES: dict[str, Any] = {
+    "bool": True,
+    "frozen": Flag(on=True),
+    "flat": {"on": True},
+    "nested": {"on": [1]},
+}
 
 
 def measure(statement: str, *subjects: object) -> list[float]:
@@ -32,15 +41,14 @@ def measure(statement: str, *subjects: object) -> list[float]:
 def main() -> None:
     """Print one line for each kind of value and read."""
     with folkmoot.sync.open("memory://") as cluster:
-        for value, kind in ((True, None), (Flag(on=True), Flag), ({"on": True}, None)):
-            name = type(value).__name__
+        for name, value in VALUES.items():
             plain = {f"key-{number}": value for number in range(1000)}
-            table = cluster.map(name) if kind is None else cluster.map(name, kind)
+            table = cluster.map(name, type(value)) if isinstance(value, Flag) else cluster.map(name)
             table.set_many(plain)
             with table.cached() as view:
                 for statement in ("m['key-7']", "m.get('key-7')", "m.get('none')", "'key-7' in m"):
                     base, ours = measure(statement, plain, view)
-                    print(f"{name:5} {statement:15} {ours:6.0f} ns {ours / base:6.1f}x a dict")
+                    print(f"{name:6} {statement:15} {ours:6.0f} ns {ours / base:6.1f}x a dict")
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
     folkmoot up
     export FOLKMOOT_URL=folkmoot://127.0.0.1:7400
     gunicorn --preload --workers 3 examples.feature_flags:app
-    folkmoot set flags checkout '{"enabled": true, "percent": 25}'
+    folkmoot set --type json flags checkout '{"enabled": true, "percent": 25}'
     curl localhost:8000/checkout/7
 
 You can also edit the flag in the web console. Requires Flask, gunicorn and pydantic.

@@ -1,8 +1,8 @@
 """The read side of local views, shared by the async and sync APIs. No I/O and no locks.
 
 Each revision is a new dict, so a reader on any thread sees whole writes. A value is decoded by its
-first reader. An immutable result replaces the `Encoded` in that dict; a mutable one is never
-stored, so no caller can modify what another reads.
+first reader. An immutable result replaces the `Encoded` in that dict; a mutable one is copied for
+each read, so no caller can modify what another reads.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Se
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import partial
 from pathlib import PurePath
 from typing import Any, Generic, TypeVar, overload
 from uuid import UUID
@@ -48,21 +49,33 @@ def _is_immutable(value: Any) -> bool:
     return all(map(_is_immutable, parts))
 
 
+def _is_flat(value: Any) -> bool:
+    """Whether a shallow copy of the value shares nothing mutable with it."""
+    if type(value) is dict:
+        return all(map(_is_immutable, value.items()))
+    return type(value) in (list, set) and all(map(_is_immutable, value))
+
+
 class Encoded:
     """A value that is unread, mutable or undecodable."""
 
-    __slots__ = ("_data", "_is_mutable", "_values")
+    __slots__ = ("_copy", "_data", "_values")
 
     def __init__(self, data: bytes, values: Values[Any]) -> None:
-        self._data, self._values, self._is_mutable = data, values, False
+        self._data, self._values = data, values
+        self._copy: Callable[[], Any] | None = None
 
     def read(self, items: dict[str, Any], key: str) -> Any:
         """Decode it, and store the result in `items` if readers can share it."""
+        if self._copy is not None:
+            return self._copy()
         value = self._values.decode(key, self._data)
-        if not self._is_mutable and _is_immutable(value):
+        if _is_immutable(value):
             items[key] = value
+        elif _is_flat(value):
+            self._copy = value.copy().copy
         else:
-            self._is_mutable = True
+            self._copy = partial(self._values.decode, key, self._data)
         return value
 
     def read_among(self, items: dict[str, Any], key: str) -> Any:

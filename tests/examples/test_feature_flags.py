@@ -23,7 +23,7 @@ def console(url, body=None):
 
 
 def set_from_cli(text):
-    command = [sys.executable, "-m", "folkmoot", "set", "flags", "checkout", text]
+    command = [sys.executable, "-m", "folkmoot", "set", "--type=json", "flags", "checkout", text]
     subprocess.run(command, check=True, timeout=30)
 
 

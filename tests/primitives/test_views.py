@@ -92,6 +92,27 @@ async def test_only_immutable_values_are_shared(cluster):
 
 
 @pytest.mark.anyio
+async def test_modifying_a_result_does_not_change_the_view(cluster):
+    stored = {"flat": [1], "nested": {"a": [1]}}
+    await cluster.map("m").set_many(stored)
+    async with cluster.map("m").cached() as view:
+        for _ in range(2):
+            view["flat"].append(2)
+            view["nested"]["a"].append(2)
+        assert view == stored
+
+
+def test_view_uses_a_codec_that_is_recorded_later():
+    async def main(sim):
+        async with folkmoot.open() as reader, folkmoot.open() as writer:
+            view = await reader.map("m").cached()
+            await view.wait_for(await writer.map("m", codec="json").set("k", 4))
+            assert view["k"] == 4
+
+    simulate(main, seed=1)
+
+
+@pytest.mark.anyio
 async def test_undecodable_value_affects_only_its_key(cluster):
     await cluster.map("flags").set_many({"bad": "text", "good": {"on": True}})
     async with cluster.map("flags", Flag).cached() as view:

@@ -337,7 +337,7 @@ class Writer:
             self.variables.add(name)
         elif home == "typing":
             self.typing.add(name)
-        elif home.startswith("folkmoot"):
+        elif home.startswith("folkmoot") or home in ("datetime", "types"):
             self.imports[name] = home
 
 
