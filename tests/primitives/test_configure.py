@@ -212,3 +212,12 @@ async def test_tail_reads_across_pages(cluster, monkeypatch):
         await topic.publish(number)
     assert [one.value for one in await topic.tail(3)] == [4, 5, 6]
     assert [one.value for one in await topic.tail()] == [2, 3, 4, 5, 6]
+
+
+async def test_configure_does_not_recreate_a_deleted_resource(cluster):
+    queue = cluster.queue("q")
+    await queue.put(1)
+    await cluster.delete("q")
+    with pytest.raises(folkmoot.ResourceDeleted):
+        await queue.configure(size=1)
+    assert not await cluster.resources()
