@@ -24,7 +24,7 @@ WRONG: list[tuple[list[Any], str]] = [
     ([MAP, "set", ["k" * 11, b""]], "set: key has 11 bytes: 0 to 10 are allowed (key_bytes_max)"),
     ([MAP, "set", ["é" * 6, b""]], "set: key has 12 bytes"),
     ([MAP, "set", ["k", b"x" * 101]], "set: value has 101 bytes"),
-    ([MAP, "set", ["k", b"", 1 << 63]], f"set: ttl is {1 << 63}: it must lie between -1 and"),
+    ([MAP, "set", ["k", b"", 1 << 63]], f"set: ttl is {1 << 63}: it must lie between {-2 - 2**50}"),
     ([MAP, "set_many", [{"k": b"", b"k": b""}]], "set_many: values has an element that is bytes"),
     ([MAP, "set_many", [{"k": b"x" * 101}]], "set_many: values has an element that has 101 bytes"),
     ([MAP, "subscribe", ["key", "k" * 11]], "subscribe: text has 11 bytes"),
