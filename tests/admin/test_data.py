@@ -170,7 +170,8 @@ async def test_edits_check_the_version_and_are_audited_without_data(console, clu
     assert await flags.get("secret key") == "secret value"
     await console.post("/do/delete_entry", **await console.open("secret key"))
     assert await flags.size() == 0
-    assert [one.details["operation"] for one in console.audited] == ["set_entry", "delete_entry"]
+    edits = [one.details["operation"] for one in console.audited if one.event == "admin"]
+    assert edits == ["set_entry", "delete_entry"]
     assert "secret" not in repr(console.audited)
 
 

@@ -7,7 +7,12 @@ import folkmoot.sync
 from tests.e2e import test_page
 from tests.e2e.test_page import HOSTILE, PICTURES
 
-pytestmark = [*test_page.pytestmark, pytest.mark.slow]
+pytestmark = [
+    *test_page.pytestmark,
+    pytest.mark.slow,
+    # Playwright's sync API keeps a suspended event loop in this thread.
+    pytest.mark.filterwarnings("ignore:folkmoot.sync blocks the event loop"),
+]
 scene = test_page.scene
 
 
