@@ -1,101 +1,101 @@
-"""`get`, `set`, `del`, `keys`, `items`, `watch` and `counter`: maps and counters from a shell.
+"""`get`, `set`, `add`, `del`, `keys`, `items` and `codec`: collections from a shell.
 
-What is typed becomes a value like those that are there (`values.py`); --type says otherwise, and
-with --raw the bytes are stored as they are, as a map with `codec="bytes"` stores them.
+The commands convert values (`values.py`) and leave the rest to the resource's adapter.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from folkmoot.cli.argument_types import KEY, NAME, SECONDS, Whole, bytes_of
+from folkmoot.cli.argument_types import KEY, NAME, Whole
+from folkmoot.cli.data_options import (
+    codec_option,
+    expires_option,
+    kind_option,
+    name_argument,
+    prefix_option,
+    raw_option,
+    ttl_option,
+    type_option,
+    value_of,
+    with_adapter,
+)
 from folkmoot.cli.exits import Absent, ExitCode
-from folkmoot.cli.options import VERBATIM, DataCommand, Options
+from folkmoot.cli.options import DataCommand, Options
 from folkmoot.cli.resources import look_up, tell_if_absent
 
 if TYPE_CHECKING:
-    from folkmoot.cli.values import Type, TypedValues
+    from folkmoot.cli.adapter_base import Adapter
+    from folkmoot.cli.values import Codec, Type
     from folkmoot.cluster import Cluster
-    from folkmoot.primitives.map import Map, MapChange
 
-_map = click.argument("map_name", metavar="MAP", type=NAME)
 _key = click.argument("key", type=NAME)
-_raw = click.option("--raw", is_flag=True, help="Use the stored bytes, without a codec.")
-type_option = click.option(
-    "--type",
-    "type_",
-    type=click.Choice(["text", "int", "json", "bytes"]),
-    help="Value type.  [default: the type of existing values, or text]",
-)
-_prefix = click.option(
-    "--prefix", default="", type=NAME, metavar="TEXT", help="Only keys with this prefix."
-)
-
-
-async def _values_of(values: Map[bytes], options: Options) -> TypedValues:
-    """Look at some of a map's values, to learn how they are written."""
-    from folkmoot.cli.values import SAMPLES, TypedValues
-
-    found = await values.snapshot(limit=SAMPLES, timeout=options.timeout)
-    return TypedValues.like(f"map {values.name!r}", found.items.values())
 
 
 @click.command(cls=DataCommand)
-@_raw
-@_map
+@raw_option
+@codec_option
+@name_argument
 @click.argument("key", type=KEY)
 @click.pass_obj
-def get(options: Options, raw: bool, map_name: str, key: str) -> int:
+def get(
+    options: Options,
+    raw: bool,
+    codec: Codec | None,
+    map_name: str,
+    key: str,
+    kind: str | None = None,
+) -> int:
     """Print the value of KEY. Exits with 1 if the key does not exist.
 
-    Strings are printed unchanged, and other values as JSON. With --json, the fields are key,
-    value, version and ttl.
+    KEY is a path in a tree, an index in a list, and an element in a set. A multimap gives a list
+    of values. Strings are printed unchanged, and other values as JSON. With --json, the fields
+    are key, value, version and ttl.
     """
-    from folkmoot.cli.connect import with_cluster
 
-    async def use(cluster: Cluster) -> int:
-        stored = cluster.map(map_name, codec="bytes")
-        entry = await stored.entry(key, timeout=options.timeout)
-        if entry is None:
-            raise await _absent(cluster, options, map_name, key)
-        if raw and not options.json:
-            sys.stdout.buffer.write(entry.value)
-            return ExitCode.OK
-        value = entry.value if raw else (await _values_of(stored, options)).read(entry.value)
-        data = {"key": key, "value": value, "version": entry.version, "ttl": entry.ttl}
-        options.out.show(data) if options.json else options.out.value(value)
-        return ExitCode.OK
+    async def use(target: Adapter) -> None:
+        found = await target.get(key, bytes if raw else (await target.values(codec)).read)
+        if found is None:
+            raise await _absent(target, key)
+        if options.json:
+            options.out.show({"key": key, **found._asdict()})
+        elif raw and isinstance(found.value, bytes):
+            sys.stdout.buffer.write(found.value)
+        else:
+            options.out.value(found.value)
 
-    return with_cluster(options, use)
+    return with_adapter(options, map_name, kind, use)
 
 
-async def _absent(cluster: Cluster, options: Options, map_name: str, key: str) -> Absent:
-    """Return the error for a key that is not there; the map's name may be the one mistyped."""
-    is_there = await look_up(cluster, map_name, options.timeout) is not None
-    more = "" if is_there else ": there is no such map"
-    return Absent(f"{key!r} is not in map {map_name!r}{more}")
+async def _absent(target: Adapter, key: str) -> Absent:
+    """Return the error for a missing key. The resource's name may be the one mistyped."""
+    if await look_up(target.cluster, target.name, target.timeout_s) is None:
+        return Absent(f"{target.missing(key)}: there is no such {target.type_name}")
+    return Absent(target.missing(key))
+
+
+def _show_change(options: Options, key: str, revision: int | None) -> None:
+    result = {"key": key, "revision": revision}
+    options.out.show(result, "") if revision is None else options.out.revision(result)
 
 
 @click.command("set", cls=DataCommand)
 @type_option
-@_raw
-@click.option(
-    "--ttl",
-    type=SECONDS,
-    metavar="SECONDS",
-    help="Expire the key after this many seconds.",
-)
+@raw_option
+@codec_option
+@kind_option
+@ttl_option
+@expires_option
 @click.option(
     "--if-version",
     type=Whole(min=0),
     metavar="N",
     help="Set only if the key has this version; 0 means it must not exist.",
 )
-@_map
+@name_argument
 @_key
 @click.argument("value")
 @click.pass_obj
@@ -103,239 +103,207 @@ def set_(
     options: Options,
     type_: Type | None,
     raw: bool,
-    ttl: float | None,
-    if_version: int | None,
+    codec: Codec | None,
+    kind: str | None,
     map_name: str,
     key: str,
     value: str,
+    **flags: Any,
 ) -> int:
     """Set KEY to VALUE and print the revision. A VALUE of "-" reads standard input.
 
-    VALUE gets the type of the key's current value or, for a new key, of the map's other values.
-    In an empty map it is a string. Write objects as JSON. A value of a different type is
-    rejected unless you pass --type.
+    VALUE gets the type of the key's current value or, for a new key, of the other values. If
+    there are none, it is a string. Write objects as JSON. A value of a different type is
+    rejected unless you pass --type. A new resource is a map unless you pass --kind.
 
     \b
     folkmoot set greetings me hello
     folkmoot set stock apples 3 --type int
     folkmoot set users ada '{"name": "Ada", "age": 36}' --type json
+    folkmoot set services /api up --kind tree
 
     Exits with 1 if --if-version does not match.
     """
-    from folkmoot.cli.connect import with_cluster
+    from folkmoot.cli.adapter_base import WriteFlags
 
     typed = value_of(value)
 
-    async def use(cluster: Cluster) -> int:
-        target: Map[Any] = cluster.map(map_name, codec="bytes")
-        content: object = typed
-        doubt = ""
+    async def use(target: Adapter) -> None:
+        data, doubt = typed, ""
         if not raw:
-            present = await target.get(key, timeout=options.timeout)
-            values = (await _values_of(target, options)).instead_of(key, present)
-            content = values.parse(typed, type_)
-            doubt = "" if type_ else values.doubt(typed, content)
-            target = cluster.map(map_name, codec=values.codec)
-        revision = await target.set(
-            key, content, ttl=ttl, if_version=if_version, timeout=options.timeout
-        )
+            present = await target.replaced(key)
+            values = (await target.values(codec)).instead_of(key, present)
+            data, doubt = target.encode(values, typed, type_)
+        revision = await target.set(key, data, WriteFlags(**flags))
         options.applied = "yes"
         if doubt:
-            options.notice(f"{key!r} is {doubt}")
-        options.out.revision({"key": key, "revision": revision})
-        return ExitCode.OK
+            options.notice(f"{key or map_name!r} is {doubt}")
+        _show_change(options, key, revision)
 
-    return with_cluster(options, use)
+    return with_adapter(options, map_name, kind, use)
 
 
-def value_of(word: str) -> bytes:
-    """What is meant by VALUE: itself, or with a "-" not behind `--` what is on standard input."""
-    is_verbatim = click.get_current_context().meta.get(VERBATIM)
-    return sys.stdin.buffer.read() if word == "-" and not is_verbatim else bytes_of(word)
+@click.command(cls=DataCommand)
+@type_option
+@codec_option
+@kind_option
+@ttl_option
+@expires_option
+@name_argument
+@click.argument("first", metavar="[KEY]")
+@click.argument("second", metavar="VALUE", required=False)
+@click.pass_obj
+def add(
+    options: Options,
+    type_: Type | None,
+    codec: Codec | None,
+    kind: str | None,
+    map_name: str,
+    first: str,
+    second: str | None,
+    **flags: Any,
+) -> int:
+    """Add to a set, list, multimap or counter map. A new resource needs --kind.
+
+    \b
+    folkmoot add admins ada --kind set              prints whether it is new
+    folkmoot add steps build --kind list            prints the length
+    folkmoot add steps 0 checkout                   inserts before index 0
+    folkmoot add roles ada editor --kind multi_map  prints whether it is new
+    folkmoot add hits /home 5 --kind counter_map    prints the count
+
+    VALUE is read as by `set`.
+    """
+    from folkmoot.cli.adapter_base import WriteFlags
+    from folkmoot.cli.argument_types import bytes_of
+
+    words = (value_of(first),) if second is None else (bytes_of(first), value_of(second))
+
+    async def use(target: Adapter) -> None:
+        key, typed = target.split_addition(words)
+        values = await target.values(codec)
+        data, doubt = (b"", "") if typed is None else target.encode(values, typed, type_)
+        text = NAME(key.decode(errors="surrogateescape"))
+        result = await target.add(text, data, values.codec, WriteFlags(**flags))
+        options.applied = "yes"
+        if doubt:
+            options.notice(f"the value is {doubt}")
+        options.out.event({"name": map_name, **result}, tuple(result.values()))
+
+    return with_adapter(options, map_name, kind, use, default=None)
 
 
 @click.command("del", cls=DataCommand)
 @click.option(
     "--if-version", type=Whole(min=1), metavar="N", help="Delete only if the key has this version."
 )
-@_map
+@click.option("--recursive", is_flag=True, help="Also delete a tree node's descendants.")
+@click.option("--value", metavar="VALUE", help="Delete only this value of a multimap's key.")
+@type_option
+@codec_option
+@name_argument
 @_key
 @click.pass_obj
-def delete(options: Options, if_version: int | None, map_name: str, key: str) -> int:
+def delete(
+    options: Options,
+    if_version: int | None,
+    recursive: bool,
+    value: str | None,
+    type_: Type | None,
+    codec: Codec | None,
+    map_name: str,
+    key: str,
+    kind: str | None = None,
+) -> int:
     """Delete KEY and print the revision. Exits with 1 if the key does not exist."""
-    from folkmoot.cli.connect import with_cluster
+    from folkmoot.cli.adapter_base import WriteFlags
 
-    async def use(cluster: Cluster) -> int:
-        revision = await cluster.map(map_name).delete(
-            key, if_version=if_version, timeout=options.timeout
-        )
-        if revision is None:
-            raise await _absent(cluster, options, map_name, key)
+    flags = WriteFlags(if_version=if_version, recursive=recursive or None)
+    typed = None if value is None else value_of(value)
+
+    async def use(target: Adapter) -> None:
+        try:
+            if typed is None:
+                revision = await target.delete(key, flags)
+            else:
+                flags.only(target)
+                values = await target.values(codec)
+                data, _ = target.encode(values, typed, type_)
+                revision = await target.delete_value(key, data, values.codec)
+        except KeyError:
+            raise await _absent(target, key if value is None else f"{key}={value}") from None
         options.applied = "yes"
-        options.out.revision({"key": key, "revision": revision})
-        return ExitCode.OK
+        _show_change(options, key, revision)
 
-    return with_cluster(options, use)
+    return with_adapter(options, map_name, kind, use)
 
 
 @click.command(cls=DataCommand)
-@_prefix
-@_map
+@prefix_option
+@name_argument
 @click.pass_obj
 def keys(options: Options, prefix: str, map_name: str) -> int:
-    """List the keys of a map in order, as of a single revision."""
-    from folkmoot.cli.connect import with_cluster
+    """List the keys of a collection in order, as of a single revision."""
 
-    async def use(cluster: Cluster) -> int:
-        found = await cluster.map(map_name, codec="bytes").keys(
-            prefix=prefix, timeout=options.timeout
-        )
+    async def use(target: Adapter) -> None:
+        found = await target.keys(prefix)
         if not found:
-            await tell_if_absent(cluster, options, "map", map_name)
+            await tell_if_absent(target.cluster, options, target.type_name, map_name)
         if options.json:
             options.out.show(found)
         for key in () if options.json else found:
             options.out.event({}, (key,))
-        return ExitCode.OK
 
-    return with_cluster(options, use)
+    return with_adapter(options, map_name, None, use)
 
 
 @click.command(cls=DataCommand)
-@_prefix
-@_raw
-@_map
+@prefix_option
+@raw_option
+@codec_option
+@name_argument
 @click.pass_obj
-def items(options: Options, prefix: str, raw: bool, map_name: str) -> int:
-    """List the keys and values of a map in key order, one pair per line.
+def items(options: Options, prefix: str, raw: bool, codec: Codec | None, map_name: str) -> int:
+    """List the contents of any data primitive in key order, one entry per line.
 
-    The map is read in pages, so concurrent changes may or may not appear.
+    The resource is read in pages, so concurrent changes may or may not appear.
     """
-    from folkmoot.cli.connect import with_cluster
-    from folkmoot.cli.values import SAMPLES, TypedValues
 
-    async def use(cluster: Cluster) -> int:
-        values: TypedValues | None = None
-        async for page in _pages(cluster, map_name, prefix, options.timeout):
-            if values is None:
-                values = TypedValues.like(f"map {map_name!r}", list(page.values())[:SAMPLES])
-            for key, data in page.items():
-                value = data if raw else values.read(data)
-                options.out.event({"key": key, "value": value}, (key, value))
-        if values is None:
-            await tell_if_absent(cluster, options, "map", map_name)
-        return ExitCode.OK
+    async def use(target: Adapter) -> None:
+        read = None
+        async for entry in target.entries(prefix):
+            if read is None:
+                read = bytes if raw else (await target.values(codec, [entry.data])).read
+            row = {"key": target.label(entry.key), "value": read(entry.data)}
+            shown = {column: row[column] for column in target.columns()}
+            options.out.event(shown, tuple(shown.values()))
+        if read is None:
+            await tell_if_absent(target.cluster, options, target.type_name, map_name)
 
-    return with_cluster(options, use, is_stream=True)
+    return with_adapter(options, map_name, None, use, is_stream=True)
 
 
-async def _pages(
-    cluster: Cluster, map_name: str, prefix: str, timeout_s: float
-) -> AsyncIterator[dict[str, bytes]]:
-    """Read a map's keys and values in pages of bounded size, none of them empty."""
-    from folkmoot.primitives.map_machine import PAGE_KEYS_MAX, MapMachine
-
-    resource = cluster.client.resource(map_name, "map")
-    start, more = "", True
-    while more:
-        page = (prefix, start, None, PAGE_KEYS_MAX, True)
-        (keys, values, more), _ = await resource.query(MapMachine.page, *page, timeout=timeout_s)
-        if keys:
-            yield dict(zip(keys, values or (), strict=True))
-            start = keys[-1] + "\0"  # the next one that there can be
-
-
-@click.command(cls=DataCommand)
-@_prefix
-@click.option("--initial", is_flag=True, help="Print the current contents first.")
-@click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many events.")
-@_raw
-@_map
-@click.pass_obj
-def watch(
-    options: Options, prefix: str, initial: bool, count: int | None, raw: bool, map_name: str
-) -> int:
-    """Stream every change to a map until Ctrl-C.
-
-    \b
-    Piped output:
-      revision  set                  key  value
-      revision  removed or expired   key  previous value
-      revision  resync               followed by a "state" line for each key
-    """
-    from folkmoot.cli.connect import with_cluster
-
-    async def use(cluster: Cluster) -> int:
-        stored, told = cluster.map(map_name, codec="bytes"), 0
-        values = await _values_of(stored, options)
-        if not values.known:
-            await tell_if_absent(cluster, options, "map", map_name)
-        async with stored.watch(prefix=prefix or None, initial=initial) as changes:
-            async for change in changes:
-                tell_change(options, change, (lambda data: data) if raw else values.read)
-                told += 1
-                if told == count:
-                    break
-        return ExitCode.OK
-
-    return with_cluster(options, use, is_stream=True)
-
-
-def tell_change(
-    options: Options, change: MapChange[bytes], read: Callable[[bytes | None], object]
-) -> None:
-    """Print one change of a map."""
-    from folkmoot.primitives.map import Changed, Deleted
-
-    out, revision = options.out, change.revision
-    if isinstance(change, Changed):
-        value, old = read(change.value), read(change.old)
-        data = {"revision": revision, "event": "set", "key": change.key, "value": value}
-        out.event({**data, "old": old}, (revision, "set", change.key, value))
-    elif isinstance(change, Deleted):
-        old = read(change.old)
-        data = {"revision": revision, "event": change.reason, "key": change.key, "old": old}
-        out.event(data, (revision, change.reason, change.key, old))
-    elif options.json:
-        items = {key: read(value) for key, value in change.snapshot.items()}
-        out.event({"revision": revision, "event": "resync", "items": items}, ())
-    else:
-        out.event({}, (revision, "resync", len(change.snapshot)))
-        for key, value in change.snapshot.items():
-            out.event({}, (revision, "state", key, read(value)))
-
-
-@click.command(cls=DataCommand)
+@click.command("codec", cls=DataCommand)
 @click.argument("name", type=NAME)
-@click.argument("action", type=click.Choice(["get", "add", "set"]), default="get")
-@click.argument("number", metavar="[N]", type=Whole(), required=False)
+@click.argument(
+    "codec", type=click.Choice(["msgpack", "json", "bytes", "custom", "none"]), required=False
+)
 @click.pass_obj
-def counter(options: Options, name: str, action: str, number: int | None) -> int:
-    """Print the counter NAME, add N to it, or set it to N.
-
-    For `add`, N defaults to 1 and may be negative.
-    """
+def codec_(options: Options, name: str, codec: str | None) -> int:
+    """Print or change the codec that a resource records. Stored values are not converted."""
     from folkmoot.cli.connect import with_cluster
-
-    if action == "get" and number is not None:
-        raise click.UsageError("get takes no number")
-    if action == "set" and number is None:
-        raise click.UsageError("set needs a number")
+    from folkmoot.stored_values import describe_stored, record_codec
 
     async def use(cluster: Cluster) -> int:
-        found = cluster.counter(name)
-        if action == "add":
-            value = await found.add(1 if number is None else number, timeout=options.timeout)
-        elif action == "set":
-            assert number is not None, "checked above"
-            await found.set(number, timeout=options.timeout)
-            value = number
-        else:
-            value = await found.get(timeout=options.timeout)
-            if not value:
-                await tell_if_absent(cluster, options, "counter", name)
-        options.applied = "no" if action == "get" else "yes"
-        options.out.show({"name": name, "value": value}, str(value))
+        info = await describe_stored(cluster.client, name, timeout=options.timeout)
+        if info is None:
+            raise Absent(f"there is no resource {name!r}")
+        recorded = info.codec
+        if codec is not None:
+            recorded = None if codec == "none" else codec
+            await record_codec(cluster.client, name, recorded, timeout=options.timeout)
+            options.applied = "yes"
+        options.out.show({"name": name, "codec": recorded}, recorded or "none")
         return ExitCode.OK
 
     return with_cluster(options, use)

@@ -56,7 +56,9 @@ ASKING = (
     "get",
     "keys",
     "items",
+    "value",
     "counter",
+    "ids",
     "group",
     "registry",
 )

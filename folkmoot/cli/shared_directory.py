@@ -17,14 +17,17 @@ from folkmoot.shared.layout import Layout
 
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
+    | {"import", "advance", "ids next"}
 )
-"""The commands, and the actions of `counter` and `latch`, that create a missing directory."""
+"""The commands, and the actions of commands like `counter`, that create a missing directory."""
 
 
 def command_adds_data() -> bool:
     """Whether the current command is useful on an empty directory."""
     context = click.get_current_context()
-    return context.params.get("action", context.command.name) in _ADDING
+    action = context.params.get("action", context.command.name)
+    is_adding = action in _ADDING or f"{context.command.name} {action}" in _ADDING
+    return is_adding and not context.params.get("dry_run")
 
 
 def check_exists(root: str) -> None:

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from folkmoot.cli.argument_types import NAME, Whole
-from folkmoot.cli.data import type_option, value_of
+from folkmoot.cli.data_options import codec_option, type_option, value_of
 from folkmoot.cli.exits import ExitCode
 from folkmoot.cli.options import DataCommand, Options
 from folkmoot.cli.resources import tell_if_absent
 from folkmoot.core.errors import PermissionDenied
 
 if TYPE_CHECKING:
-    from folkmoot.cli.values import Type, TypedValues
+    from folkmoot.cli.values import Codec, Type, TypedValues
     from folkmoot.cluster import Cluster
     from folkmoot.primitives.topic import Topic, TopicItem
 
@@ -24,10 +24,13 @@ if TYPE_CHECKING:
 @click.command(cls=DataCommand)
 @type_option
 @click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@codec_option
 @click.argument("topic", type=NAME)
 @click.argument("message")
 @click.pass_obj
-def pub(options: Options, type_: Type | None, raw: bool, topic: str, message: str) -> int:
+def pub(
+    options: Options, type_: Type | None, raw: bool, codec: Codec | None, topic: str, message: str
+) -> int:
     """Publish MESSAGE and print the revision. A MESSAGE of "-" reads standard input.
 
     MESSAGE gets the type of the topic's latest message, or is a string if there is none. Write
@@ -42,7 +45,7 @@ def pub(options: Options, type_: Type | None, raw: bool, topic: str, message: st
         content: object = typed
         doubt = ""
         if not raw:
-            values = await _values_of(target, options)
+            values = await _values_of(cluster, target, options, codec)
             content = values.parse(typed, type_)
             doubt = "" if type_ or values.known else values.doubt(typed, content)
             target = cluster.topic(topic, codec=values.codec)
@@ -56,9 +59,11 @@ def pub(options: Options, type_: Type | None, raw: bool, topic: str, message: st
     return with_cluster(options, use)
 
 
-async def _values_of(topic: Topic[bytes], options: Options) -> TypedValues:
+async def _values_of(
+    cluster: Cluster, topic: Topic[bytes], options: Options, codec: str | None
+) -> TypedValues:
     """Look at the newest message, to learn how they are written."""
-    from folkmoot.cli.values import TypedValues
+    from folkmoot.cli.encoding import typed_values
     from folkmoot.primitives.topic import Message
 
     samples = []
@@ -67,11 +72,12 @@ async def _values_of(topic: Topic[bytes], options: Options) -> TypedValues:
             async with topic.subscribe(since=newest - 1) as messages:
                 item = await anext(messages)
                 samples = [item.value] if isinstance(item, Message) else []
-    return TypedValues.like(f"topic {topic.name!r}", samples)
+    return await typed_values(cluster, "topic", topic.name, samples, codec, options.timeout)
 
 
 @click.command(cls=DataCommand)
 @click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@codec_option
 @click.option(
     "--since",
     type=Whole(min=0),
@@ -81,23 +87,35 @@ async def _values_of(topic: Topic[bytes], options: Options) -> TypedValues:
 @click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many messages.")
 @click.argument("topic", type=NAME)
 @click.pass_obj
-def sub(options: Options, raw: bool, since: int | None, count: int | None, topic: str) -> int:
+def sub(
+    options: Options,
+    raw: bool,
+    codec: Codec | None,
+    since: int | None,
+    count: int | None,
+    topic: str,
+) -> int:
     """Print a topic's messages until Ctrl-C, in order and exactly once.
 
     Piped columns: revision, message. If missed messages are no longer retained: revision,
     "resync".
     """
     from folkmoot.cli.connect import with_cluster
+    from folkmoot.cli.encoding import typed_values
+    from folkmoot.primitives.topic import Message
 
     async def use(cluster: Cluster) -> int:
-        told = 0
+        told, explicit = 0, "bytes" if raw else codec
         found = cluster.topic(topic, codec="bytes")
-        values = await _values_of(found, options)
+        values = await _values_of(cluster, found, options, explicit)
         if not values.known:
             await tell_if_absent(cluster, options, "topic", topic)
         async with found.subscribe(since=since) as messages:
             async for message in messages:
-                told += tell_message(options, message, (lambda data: data) if raw else values.read)
+                if not values.known and isinstance(message, Message):  # it recorded the codec
+                    seen = [message.value]
+                    values = await typed_values(cluster, "topic", topic, seen, explicit, None)
+                told += tell_message(options, message, values.read)
                 if told == count:
                     break
         return ExitCode.OK

@@ -20,6 +20,7 @@ import attrs
 
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives._plain_values import unpack_value
+from folkmoot.primitives.json_form import to_form
 from folkmoot.stored_values import choose_codec
 
 Codec = Literal["msgpack", "json", "bytes"]
@@ -94,7 +95,7 @@ class TypedValues:
             return data
         for codec in (self.codec,) if self.is_certain else (self.codec, *_DECODERS):
             if (value := _DECODERS[codec](data)) is not _NONE:
-                return value
+                return _with_float_tags(value)
         return data
 
     def decode(self, data: bytes) -> object:
@@ -105,7 +106,7 @@ class TypedValues:
                 f"it is not valid {self.codec} or is nested too deeply: specify its encoding with "
                 "--codec"
             )
-        return value
+        return _with_float_tags(value)
 
     def parse(self, data: bytes, type: Type | None) -> object:
         """Return what is meant by VALUE: what `type` says, or the like of what is there.
@@ -241,12 +242,23 @@ def _finite(digits: str) -> float:
     return number
 
 
+def _with_float_tags(value: object) -> object:
+    """Replace NaN and infinities with {"$float": ...}: JSON output would show them as null."""
+    if isinstance(value, list):
+        return [_with_float_tags(one) for one in value]
+    if isinstance(value, dict):
+        return {key: _with_float_tags(one) for key, one in value.items()}
+    return to_form(value) if isinstance(value, float) else value
+
+
 def _with_bytes(value: object) -> object:
-    """The value with bytes in place of each {"base64": ...}."""
+    """The value with bytes in place of each {"base64": ...}, and floats for {"$float": ...}."""
     if isinstance(value, list):
         return [_with_bytes(one) for one in value]
     if not isinstance(value, dict):
         return value
+    if len(value) == 1 and value.get("$float") in ("nan", "inf", "-inf"):
+        return float(value["$float"])
     if value.keys() == {"base64"} and isinstance(value["base64"], str):
         try:
             return base64.b64decode(value["base64"], validate=True)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from folkmoot.cli.argument_types import NAME, SECONDS, Number, Whole
-from folkmoot.cli.data import type_option, value_of
+from folkmoot.cli.data_options import codec_option, type_option, value_of
 from folkmoot.cli.exits import Absent, ExitCode, NotExecutable, TooLong
 from folkmoot.cli.lock_and_elect import (
     Run,
@@ -40,12 +40,6 @@ if TYPE_CHECKING:
     from folkmoot.cli.values import Codec, Type, TypedValues
     from folkmoot.cluster import Cluster
     from folkmoot.primitives.queue import Queue, QueueItem, Task
-
-codec_option = click.option(
-    "--codec",
-    type=click.Choice(["msgpack", "json", "bytes"]),
-    help="Item encoding; must match the application's `codec=`.",
-)
 
 
 @click.group(cls=CliGroup)
@@ -124,13 +118,15 @@ async def _values_of(
     attempts: int | None = None,
 ) -> TypedValues:
     """Look at the items that wait, to learn how they are written."""
-    from folkmoot.cli.values import SAMPLES, TypedValues
+    from folkmoot.cli.encoding import typed_values
+    from folkmoot.cli.values import SAMPLES
 
     there = []
     with suppress(PermissionDenied):  # it may have the right to publish only
         items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
         there = await items.next(SAMPLES, timeout=options.timeout)
-    return TypedValues.like(f"queue {name!r}", [one.value for one in there], codec)
+    samples = [one.value for one in there]
+    return await typed_values(cluster, "queue", name, samples, codec, options.timeout)
 
 
 @queue.command(cls=GuardCommand)
@@ -189,7 +185,8 @@ def work(
                 return ExitCode.OK
             try:
                 async with task:
-                    code = await _run_for(task, run, options, name, codec)
+                    chosen = codec or await _recorded_codec(cluster, name)
+                    code = await _run_for(task, run, options, name, chosen)
                     if code and signals.told_to_end:
                         await task.put_back()
                         options.notice(f"item {task.id} was put back")
@@ -216,12 +213,19 @@ async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> No
     from folkmoot.core.session.retry import TRANSIENT_ERRORS
 
     with suppress(*TRANSIENT_ERRORS):
-        found = (await _values_of(cluster, options, name, None)).codec
-        if found != "msgpack":
+        values = await _values_of(cluster, options, name, None)
+        if (found := values.codec) != "msgpack" and not values.is_certain:
             raise UsageError(
                 f"the items of queue {name!r} look like {found}: specify the encoding, for "
                 f"example --codec {found}"
             )
+
+
+async def _recorded_codec(cluster: Cluster, name: str) -> Codec:
+    """Look the codec up for each item, because a queue that runs empty can get another."""
+    from folkmoot.cli.encoding import typed_values
+
+    return (await typed_values(cluster, "queue", name, (), None, None)).codec
 
 
 async def _next_task(
@@ -291,6 +295,17 @@ def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
 
 @queue.command(cls=CliCommand)
 @codec_option
+@click.argument("name", type=NAME)
+@click.pass_obj
+def delayed(options: Options, codec: Codec | None, name: str) -> int:
+    """List delayed items, with the seconds until each is due."""
+    return _list(
+        options, name, codec, lambda items: items.delayed(timeout=options.timeout), "delay"
+    )
+
+
+@queue.command(cls=CliCommand)
+@codec_option
 @click.option("--retry", is_flag=True, help="Return the items to the queue.")
 @click.option("--discard", is_flag=True, help="Delete the items.")
 @click.argument("name", type=NAME)
@@ -350,18 +365,29 @@ def _list(
     options: Options,
     name: str,
     codec: Codec | None,
-    items_of: Callable[[Queue[bytes]], Awaitable[list[QueueItem[bytes]]]],
+    items_of: Callable[[Queue[bytes]], Awaitable[list[Any]]],
+    detail: str = "reason",
 ) -> int:
     import attrs
 
     from folkmoot.cli.connect import with_cluster
+    from folkmoot.cli.encoding import stored_info
     from folkmoot.cli.values import TypedValues
+    from folkmoot.stored_values import AmbiguousCodec
 
     async def use(cluster: Cluster) -> int:
+        info = await stored_info(cluster, name, options.timeout)  # before a discard empties it
         found = await items_of(cluster.queue(name, codec="bytes"))
-        values = TypedValues.like(f"queue {name!r}", [one.value for one in found], codec)
+        where, samples = f"queue {name!r}", [one.value for one in found]
+        try:
+            values = TypedValues.of(where, info.codec if info else None, samples, codec)
+        except AmbiguousCodec as error:
+            if options.applied == "no":
+                raise
+            options.notice(f"showing stored bytes: {error}")
+            values = TypedValues(where, "bytes")
         rows = [{**attrs.asdict(one), "value": values.read(one.value)} for one in found]
-        columns = {"id": "id", "value": "value", "attempts": "attempts", "reason": "reason"}
+        columns = {"id": "id", "value": "value", "attempts": "attempts", detail: detail}
         options.out.table(rows, columns, right=["id", "attempts"], empty="There are none.")
         if not found:
             await tell_if_absent(cluster, options, "queue", name)

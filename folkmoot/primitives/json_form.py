@@ -62,7 +62,7 @@ def from_form(form: object) -> Any:
 def stored_to_form(data: bytes, codec: CodecName) -> Any:
     """Return a form from which `stored_from_form` restores exactly `data`, whatever it holds."""
     with contextlib.suppress(FolkmootError, RecursionError):
-        form = to_form(_values(codec).decode("", data))
+        form = to_form(plain_values(codec).decode("", data))
         if stored_from_form(form, codec) == data:
             return form
     return {RAW: base64.b64encode(data).decode()}
@@ -73,7 +73,7 @@ def stored_from_form(form: object, codec: CodecName) -> bytes:
     if isinstance(form, dict) and _tag(form) == RAW:
         return bytes(_untag(RAW, form[RAW]))
     try:
-        return _values(codec).encode("", from_form(form))
+        return plain_values(codec).encode("", from_form(form))
     except RecursionError:
         raise UsageError("the value is nested too deeply") from None
 
@@ -87,7 +87,8 @@ def loads(text: str) -> Any:
 
 
 @functools.cache
-def _values(codec: CodecName) -> Values[Any]:
+def plain_values(codec: CodecName) -> Values[Any]:
+    """Return a built-in codec without a size limit."""
     return Values(None, codec, bytes_max=lambda: sys.maxsize)
 
 

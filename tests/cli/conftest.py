@@ -1,0 +1,45 @@
+"""Run commands in this process, against a server in another thread."""
+
+import io
+import shlex
+import sys
+
+import pytest
+from anyio.from_thread import start_blocking_portal
+
+import folkmoot.sync
+from folkmoot import Node, NodeConfig
+from folkmoot.cli import app
+from folkmoot.cli.processes import free_ports
+
+
+@pytest.fixture(scope="module")
+def server_url():
+    client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
+    node = Node(NodeConfig(client_address=client, peer_address=peer))
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(node):
+        yield f"folkmoot://{node.client_address}"
+
+
+@pytest.fixture
+def application(server_url):
+    with folkmoot.sync.open(server_url) as cluster:
+        yield cluster
+        for resource in cluster.resources():
+            cluster.delete(resource.name)
+
+
+@pytest.fixture
+def shell(server_url, application, capsys, monkeypatch, tmp_path):
+    """Return a function that runs a command and returns its output, or its expected error."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(line, code=0, stdin=b""):
+        data = stdin.encode() if isinstance(stdin, str) else stdin
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
+        result = app.run(["--url", server_url, *shlex.split(line)])
+        out, run.stderr = capsys.readouterr()
+        assert result == code, run.stderr
+        return (run.stderr if code else out).removesuffix("\n")
+
+    return run
