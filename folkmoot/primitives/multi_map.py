@@ -258,7 +258,7 @@ def _with_digest(pair: str, essence: bytes) -> str:
     return pair_key(pair.partition(_BETWEEN)[0], essence)
 
 
-def _checked(key: str) -> str:
+def _checked(key: object) -> str:
     """Return the key. Raises UsageError where it cannot be one."""
     if not isinstance(key, str) or _BETWEEN in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")

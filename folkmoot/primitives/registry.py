@@ -259,7 +259,7 @@ def _instances(values: list[object], *, unhealthy: bool) -> list[Instance]:
     return [one for one in values if isinstance(one, Instance) and (one.is_healthy or unhealthy)]
 
 
-def _prefix(service: str) -> str:
+def _prefix(service: object) -> str:
     if not isinstance(service, str) or not service:
         raise UsageError(f"service {service!r}: the name must be a non-empty string")
     return service + "/"

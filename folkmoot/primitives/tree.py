@@ -295,7 +295,7 @@ class _Children:
                 return sorted(found)
 
 
-def _checked(path: str) -> str:
+def _checked(path: object) -> str:
     """Return the path. Raises UsageError where it cannot be one."""
     if path == "/":
         raise UsageError('path "/": the root is not a node; list its children with children()')

@@ -218,7 +218,7 @@ def test_limits_are_those_of_the_cluster_for_what_is_restored_too() -> None:
         ["set", ["k", b"x" * 101]],
         ["set", ["k", "v"]],
         ["set", ["k"]],
-        ["set", ["k", b"v", -2]],
+        ["set", ["k", b"v", -(1 << 51)]],
         ["sot", ["k", b"v"]],
     ],
 )

@@ -42,8 +42,8 @@ class WallHistory(History):
 
 
 @pytest.mark.parametrize("kind", ["map", "counter_map", "sorted_map", "registry"])
-def test_restored_servers_agree(kind, seed=1):
-    history = WallHistory(seed)
+def test_restored_servers_agree(kind):
+    history = WallHistory(1)
     history.kinds, history.mux.levels = [kind], {"": 3}
     history.run(200)
     assert history.restored
