@@ -128,6 +128,7 @@ nav:
       - limits.md
       - configuration.md
       - command-line.md
+      - Export and import: export.md
       - evidence.md
       - changelog.md
       - API: reference/index.md

@@ -22,7 +22,7 @@ class Rollout(BaseModel, frozen=True):
     """A frozen model is decoded once per change, not once per read."""
 
     enabled: bool = False
-    percent: int = Field(100, ge=0, le=100)
+    percent: int = Field(default=100, ge=0, le=100)
 
 
 OFF = Rollout()

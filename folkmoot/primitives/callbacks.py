@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
@@ -19,7 +18,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.usage_hints import instead
-from folkmoot.transport.backend import IN_CALLBACK
+from folkmoot.transport.backend import IN_CALLBACK, is_stray_cancellation
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
@@ -155,12 +154,9 @@ class Callback:
             result = self._function(item)
             if inspect.isawaitable(result):
                 await result
-        except asyncio.CancelledError as error:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
+        except BaseException as error:
+            if not isinstance(error, Exception) and not is_stray_cancellation(error):
                 raise
-            self._client.log_error(repr(self), error)  # it awaited a cancelled task
-        except Exception as error:  # noqa: BLE001 - the application's code
             self._client.log_error(repr(self), error)
         finally:
             self._is_calling = False

@@ -88,7 +88,7 @@ async def read_range(
             at_least=since,
         )
         if on_page is not None:
-            on_page(keys, values)
+            on_page(keys, values or [])
         _fold(found, where, boundary, backlog.take_until(since))
         found.update(zip(keys, values or repeat(b""), strict=False))
         if more:

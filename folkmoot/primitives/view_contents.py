@@ -7,53 +7,17 @@ each read, so no caller can modify what another reads.
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Set, ValuesView
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
-from enum import Enum
 from functools import partial
-from pathlib import PurePath
 from typing import Any, Generic, TypeVar, overload
-from uuid import UUID
 
 import attrs
 
+from folkmoot.core.immutability import is_flat, is_immutable
 from folkmoot.primitives._values import DecodeError, Values
 
 V = TypeVar("V")
 D = TypeVar("D")
-
-_SCALARS = frozenset(
-    {type(None), bool, int, float, str, bytes, date, datetime, time, timedelta, Decimal, UUID}
-)
-
-
-def _is_immutable(value: Any) -> bool:
-    kind: Any = type(value)
-    if kind in _SCALARS or isinstance(value, Enum | PurePath):
-        return True
-    parts: Iterable[object]
-    if isinstance(value, tuple | frozenset):
-        parts = value
-    elif getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
-        parts = (getattr(value, field.name, None) for field in dataclasses.fields(value))
-    elif kind.__setattr__ is State.__setattr__:  # all frozen attrs classes share this method
-        parts = (getattr(value, field.name, None) for field in attrs.fields(kind))
-    elif hasattr(kind, "__pydantic_validator__") and getattr(kind, "model_config", {}).get(
-        "frozen"
-    ):
-        parts = (part for _, part in value)
-    else:
-        return False
-    return all(map(_is_immutable, parts))
-
-
-def _is_flat(value: Any) -> bool:
-    """Whether a shallow copy of the value shares nothing mutable with it."""
-    if type(value) is dict:
-        return all(map(_is_immutable, value.items()))
-    return type(value) in (list, set) and all(map(_is_immutable, value))
 
 
 class Encoded:
@@ -70,9 +34,9 @@ class Encoded:
         if self._copy is not None:
             return self._copy()
         value = self._values.decode(key, self._data)
-        if _is_immutable(value):
+        if is_immutable(value):
             items[key] = value
-        elif _is_flat(value):
+        elif is_flat(value):
             self._copy = value.copy().copy
         else:
             self._copy = partial(self._values.decode, key, self._data)
@@ -141,8 +105,8 @@ class MapContents(_Keys, Mapping[str, V]):
 
     def __getitem__(self, key: str) -> V:
         items = self._state.items
-        value: V = items[key]
-        return value.read(items, key) if type(value) is Encoded else value
+        value = items[key]
+        return value.read(items, key) if type(value) is Encoded else value  # type: ignore[no-any-return]
 
     @overload
     def get(self, key: str, /) -> V | None: ...
@@ -199,6 +163,14 @@ class SetContents(_Keys, Set[str]):
     def snapshot(self) -> frozenset[str]:
         """Return the elements of one revision."""
         return frozenset(self._state.items)
+
+    def isdisjoint(self, other: Iterable[Any]) -> bool:
+        """Return whether the set contains none of the given elements.
+
+        Args:
+            other: The elements to look for.
+        """
+        return self._state.items.keys().isdisjoint(other)
 
     @classmethod
     def _from_iterable(cls, elements: Iterable[D]) -> frozenset[D]:

@@ -3,6 +3,8 @@
 `pytest --rewrite tests/sync` writes it; tests/sync/generator.py says how.
 """
 
+# ruff: noqa: A002 - argument names are checked in the asynchronous classes
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping

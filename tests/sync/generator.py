@@ -205,6 +205,8 @@ class Writer:
             "`pytest --rewrite tests/sync` writes it; tests/sync/generator.py says how.",
             '"""',
             "",
+            "# ruff: noqa: A002 - argument names are checked in the asynchronous classes",
+            "",
             "from __future__ import annotations",
             "",
             f"from typing import {', '.join(sorted(self.typing))}",
