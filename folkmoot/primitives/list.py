@@ -216,7 +216,8 @@ class List(Proxy, Watchable, Generic[V]):
             at: The index. Negative values count from the end.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        if integer(at, "at") < 0:
+        at = integer(at, "at")
+        if at < 0:
             found = await self.all(**options)
             return found[at] if -at <= len(found) else None
         (values, _), _ = await self._read(ListMachine.slice, at, at + 1, **options)

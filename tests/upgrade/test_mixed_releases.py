@@ -152,3 +152,29 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment)
                 assert await cluster.value("done").get()
             await add_ttl(server)
             assert "Traceback" not in server.log_path.read_text()
+
+
+async def test_client_records_codecs_once_its_server_is_upgraded(old_environment):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url + "?session_timeout=60") as cluster:
+            old = cluster.map("old", codec="json")
+            await old.set("k", 4)
+            assert await cluster.codec_of("old") is None
+            with pytest.raises(folkmoot.BadCommand, match="feature level 3"):
+                await cluster.set_codec("old", "json")
+            [server] = servers.servers
+            server.signal(signal.SIGTERM)
+            assert await anyio.to_thread.run_sync(server.process.wait, 30) == 0
+            server.start()
+            await old.set("k", 5)
+            assert await cluster.codec_of("old") is None
+            with anyio.fail_after(30):
+                while await cluster.codec_of("old") is None:
+                    with suppress(folkmoot.BadCommand):  # until the level is raised
+                        await cluster.set_codec("old", "json")
+            assert await cluster.map("old").get("k") == 5
+            await cluster.map("new", codec="json").set("k", 4)
+            assert await cluster.codec_of("new") == "json"

@@ -29,6 +29,7 @@ from folkmoot.core.client_frames import (
     error_fields,
     frame_parts_max,
 )
+from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import limits_for_clients
 from folkmoot.core.errors import (
     FolkmootError,
@@ -215,6 +216,7 @@ class Clients:
                 "succeeds": replica.standing.succeeds,
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
+                CODEC_KEY: True,
             }
             fields = (PROTOCOL_VERSION, replica.cluster_id, replica.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)

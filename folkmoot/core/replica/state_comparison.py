@@ -186,4 +186,4 @@ def _digest(resource: Resource) -> bytes:
         raise
     except BaseException:  # noqa: BLE001 - compaction deals with a machine that cannot say it
         return UNREAD
-    return hashlib.sha256(state).digest()[:DIGEST_BYTES]
+    return hashlib.sha256(state + resource.codec.encode()).digest()[:DIGEST_BYTES]

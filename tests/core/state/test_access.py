@@ -126,8 +126,9 @@ def test_every_operation_of_the_directory_under_every_right(right: str | None) -
     world = World(**({"it": right} if right else {}))
     check, it = world.mux.directory.authorizer.check, world.root.open("it", "map")
     allowed = {"anybody": True, "admin": False, "delete": right in ("delete", "admin")}
+    allowed["write"] = right in GIVEN_BY["write"]
     for name, needed in Directory.folkmoot_actions.items():
-        operation = [0, name, [it if needed == "delete" else "it"]]
+        operation = [0, name, [it if needed in ("delete", "write") else "it"]]
         check("client/root", operation)
         if allowed.get(needed, right is not None):
             check(ANN, operation)
