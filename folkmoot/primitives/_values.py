@@ -144,11 +144,12 @@ class Values(Generic[V]):
     ) -> None:
         given: Any = codec
         if isinstance(given, ResourceCodec):
-            self._codecs, self._state = _Codecs(type, given.explicit), given.target.codec
+            self._codecs = _Codecs(type, given.explicit, follows=given.explicit is None)
+            self._state = given.target.codec
             if self._codecs.record:
                 given.target.declare_codec(self._codecs.record)
         else:
-            self._codecs, self._state = _Codecs(type, given), CodecState()
+            self._codecs, self._state = _Codecs(type, given, follows=False), CodecState()
             self._state.is_settled = True
         self._derive_key: Callable[[str, bytes], str] | None = None
         """Recomputes a command's first argument, if that depends on the essence of its value."""
@@ -339,10 +340,10 @@ class _Functions(NamedTuple):
 class _Codecs(dict[str, _Functions]):
     """A proxy's functions for each codec that the record may call for."""
 
-    def __init__(self, kind: object, explicit: Any) -> None:
-        self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if explicit is None else explicit)
+    def __init__(self, kind: object, explicit: Any, *, follows: bool) -> None:
+        self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if follows else explicit)
         self._kind = kind
-        self.follows = explicit is None
+        self.follows = follows
         self.record = ""
         """What an explicit codec records. Raw access is to values of any codec, so it has none."""
         if isinstance(explicit, PreEncoded):

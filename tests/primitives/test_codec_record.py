@@ -95,7 +95,7 @@ async def test_first_write_to_other_primitives_follows(app, other):
         await other.topic("news").publish(50)
         assert (await anext(messages)).value == 50
     election = app.election("e", codec="json")
-    async with election.watch(), other.election("e").lead(50):
+    async with election.watch(), other.election("e").lead(value=50):
         assert (await election.leader()).value == 50
 
 
