@@ -98,18 +98,17 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             rest: WriteOptions = {**options, "timeout": budget.seconds()}
             return await self._write(TreeMachine.grow, node, value.to_send(), owned_by, **rest)
 
-        # Try the node alone first, so that an invalid path or value leaves no parents behind.
-        depths = range(0)
+        if len(path.encode(errors="replace")) > self._client.limits.key_bytes_max:
+            return await grow(path, leaf, owner)  # the servers refuse it, so create no parents
         while True:
             try:
-                for depth in depths:
+                for depth in range(2, len(names)):
                     parent = "/".join(names[:depth])
                     if revision := await grow(parent, empty, NOBODY):
                         made, self._revision = parent, max(self._revision, revision)
                 return await grow(path, leaf, owner)
             except FolkmootError as error:
                 if isinstance(error, ConditionFailed) and str(error).endswith(NO_PARENT_ENDING):
-                    depths = range(2, len(names))
                     continue
                 if made:
                     raise partly_done(error, f"parents down to {made!r} were made") from error

@@ -39,7 +39,7 @@ def test_a_change_of_sessions_is_noticed(tmp_path: Path, monkeypatch: pytest.Mon
     old_logs.save(tmp_path / "logs", [old_logs.record(0)])
     (log,) = old_logs.load(tmp_path / "logs")
     assert log.first_difference() is None
-    monkeypatch.setattr(Multiplexer, "_keep_alive", Multiplexer._nothing)
+    monkeypatch.setattr(Multiplexer, "_keep_alive", lambda *_: None)
     batch = log.first_difference()
     assert batch is not None
     assert Kind.KEEP_ALIVE in {one.kind for one in batch.groups}
