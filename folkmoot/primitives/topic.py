@@ -257,7 +257,7 @@ class Topic(Proxy, Generic[V]):
         Raises:
             UsageError: `name` is empty or not a string.
         """
-        if not isinstance(name, str) or not name:
+        if not name or not isinstance(name, str):
             raise UsageError(f"{self!r}: a cursor needs a name, not {name!r}")
         reader = Subscription(self._resource, self._make, 0, buffer)
         return Consumer(self._resource, name, since, reader, auto_ack)
