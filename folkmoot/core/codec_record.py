@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from folkmoot.core.errors import BadCommand, CommandError
+from folkmoot.core.errors import BadCommand, CommandError, RemoteProtocolError
 
 CODEC_LEVEL = 3
 """The feature level that adds the record."""
@@ -52,6 +52,8 @@ class CodecClaim(NamedTuple):
     """Whether to reject the command if the record calls for a different codec."""
     resource_id: int = 0
     """The resource that the name must still refer to, or 0 for any."""
+    is_repeated: bool = False
+    """Whether an earlier copy may be in the log, so that the frame must not be refused."""
 
 
 def followed(record: str) -> str:
@@ -70,10 +72,25 @@ def claim_in(config: Mapping[str, object]) -> CodecClaim:
     fields = config[CODEC_KEY]
     if fields is None:
         return CodecClaim()
-    if type(fields) is not list or tuple(map(type, fields)) != (str, bool, int):
-        raise BadCommand(f"{CODEC_KEY} must be nil or [codec, follows, resource id]")
+    if type(fields) is not list or tuple(map(type, fields)) != (str, bool, int, bool):
+        raise BadCommand(f"{CODEC_KEY} must be nil or [codec, follows, resource id, repeated]")
     check_codec_name(fields[0])
     return CodecClaim(*fields)
+
+
+def encode_refusal(index: int, records: Mapping[int, str]) -> str:
+    """Return the message of REFUSED_COMMANDS: the records at a log index, by sequence number."""
+    return " ".join([str(index), *(f"{sequence}={one}" for sequence, one in records.items())])
+
+
+def decode_refusal(message: str) -> tuple[int, dict[int, str]]:
+    """Undo `encode_refusal`."""
+    try:
+        index, *fields = message.split()
+        pairs = (field.split("=") for field in fields)
+        return int(index), {int(sequence): record for sequence, record in pairs}
+    except ValueError:
+        raise RemoteProtocolError(f"malformed codec refusal {message[:40]!r}") from None
 
 
 def without_claim(config: Mapping[str, object]) -> dict[str, object]:

@@ -253,6 +253,8 @@ def _command(client: _Client, line: Line, call: Call) -> None:
 
 def _answer(client: _Client, line: Line, ended: int) -> None:
     call, resource = client.unanswered.pop(line["id"])
+    if "sent" in line:
+        call.args = _frozen(line["sent"])
     if "resource_id" in line:
         client.cluster.by_id[int(line["resource_id"])] = resource
     if line.get("applied", "no") != "no":

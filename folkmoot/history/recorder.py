@@ -132,6 +132,9 @@ class FileRecorder:
             fields = {"id": command.number, "index": command.index, "output": command.value}
             if command.by_name and command.target.id:
                 fields["resource_id"] = command.target.id
+            if command.claim and command.claim.follows:  # it may have been converted and resent
+                sent = self._input(command, command.body[command.head_bytes :])
+                fields["sent"] = sent and sent["input"][1:]
             if (error := command.error) is not None:
                 fields["error"], fields["applied"] = error.code, error.applied
                 fields["output"] = getattr(error, "data", None)

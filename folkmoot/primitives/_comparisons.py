@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.core.errors import NotDone, PermissionDenied
+from folkmoot.primitives._values import Encoded, Values
 from folkmoot.transport.codec import unpack
 
 if TYPE_CHECKING:
     from folkmoot.core.client.deadline import Deadline
     from folkmoot.core.client.resource import Call
-    from folkmoot.primitives._values import Values
 
 ReadStored = Callable[..., Awaitable[list[bytes]]]
 """Returns the stored values that a condition could match. Called with `timeout=`."""
@@ -37,9 +37,13 @@ def expected_bytes(values: Values[Any], data: bytes, read: ReadStored) -> bytes:
 @attrs.define
 class _Comparison:
     values: Values[Any]
-    data: bytes
+    encoded: Encoded
     read: ReadStored
     rejected: set[bytes] = attrs.field(factory=set)
+
+    @property
+    def data(self) -> bytes:
+        return self.encoded.current()
 
 
 class Comparisons:
@@ -58,7 +62,8 @@ class Comparisons:
 
     def register(self, values: Values[Any], data: bytes, read: ReadStored) -> bytes:
         """Record the current operation's comparison, and return the bytes for this attempt."""
-        return self._by_position.setdefault(self.position, _Comparison(values, data, read)).data
+        first = _Comparison(values, Encoded(values, data), read)
+        return self._by_position.setdefault(self.position, first).data
 
     async def revise(self, calls: Sequence[Call[Any]], position: int, deadline: Deadline) -> bool:
         """Choose new bytes for the rejected command. Return whether to try again."""
@@ -80,7 +85,7 @@ class Comparisons:
         wanted = values.essence(comparison.data)
         for candidate in candidates:
             if candidate not in comparison.rejected and values.essence(candidate) == wanted:
-                comparison.data = candidate
+                comparison.encoded = Encoded(values, candidate)
                 return True
         return False
 

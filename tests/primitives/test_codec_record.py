@@ -2,12 +2,15 @@
 
 import ast
 import dataclasses
+from unittest.mock import Mock
 
 import anyio
 import pytest
 
 import folkmoot
 from folkmoot.core.state import machine
+from folkmoot.history.checking import check
+from folkmoot.history.reading import read
 from folkmoot.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 from folkmoot.testing import simulate
 
@@ -191,11 +194,13 @@ async def test_only_the_first_write_is_repeated(app, other):
     await app.map("m", codec="json").set("k", 4)
     await other.map("m").set("k", 5)
     traffic = other.client.core.traffic
+    traffic.pipeline.take_back = Mock(wraps=traffic.pipeline.take_back)
     before = traffic.asked_by_application
     for number in range(5):
         await other.map("m").set("k", number)
         assert await other.map("m").get("k") == number
     assert traffic.asked_by_application - before == 10
+    traffic.pipeline.take_back.assert_not_called()
 
 
 @two_clients
@@ -210,6 +215,77 @@ async def test_concurrent_first_writes_keep_their_order(app, other):
         for _ in range(59):
             tasks.start_soon(append)
     assert await app.list("l", codec="json").all() == [*range(60)]
+
+
+async def in_one_tick(*calls):
+    """Start the coroutines in order, and return their results."""
+    results, pending = [None] * len(calls), enumerate(calls)
+
+    async def run():
+        position, call = next(pending)
+        try:
+            results[position] = await call
+        except folkmoot.FolkmootError as error:
+            results[position] = error
+
+    async with anyio.create_task_group() as tasks:
+        for _ in calls:
+            tasks.start_soon(run)
+    return results
+
+
+@two_clients
+async def test_no_command_overtakes_a_converted_write(app, other):
+    await app.map("m", codec="json").set("k", 4)
+    follower, held = other.map("m"), await other.lock("l").acquire()
+    results = await in_one_tick(
+        follower.set("k", 50, fence=held),
+        follower.get("k", consistency="sequential"),
+        follower.set("gone", 1),
+        follower.delete("gone"),
+        held.release(),
+    )
+    assert results[1] == 50
+    assert await stored(app, "m") == {"k": b"50"}
+
+
+@two_clients
+async def test_write_that_races_with_the_record_is_never_reordered(app, other):
+    first, second = app.map("a", codec="json"), app.map("b", codec="json")
+    await in_one_tick(first.set("k", 4), app.map("a").set("k", 50))
+    assert await stored(other, "a") == {"k": b"50"}
+    results = await in_one_tick(second.set("k", 4), app.map("b").set("k", 50), second.delete("k"))
+    assert results[1].applied == "no"
+    assert await stored(other, "b") == {}
+
+
+@two_clients
+async def test_first_transaction_compares_in_the_recorded_codec(app, other):
+    await app.map("m", codec=StoredCodec("test", "json").raw).set("k", b"[1,2]")
+    async with other.transaction() as t:
+        t.do(other.map("m").replace, "k", 50, if_value=[1, 2])
+    assert await stored(app, "m") == {"k": b"50"}
+
+
+def test_history_of_converted_writes_is_linearizable(monkeypatch, tmp_path):
+    monkeypatch.setenv("FOLKMOOT_HISTORY", str(tmp_path / "history"))
+    test_first_write_to_a_map_follows()
+    test_write_that_races_with_the_record_is_never_reordered()
+    assert not check(read([tmp_path / "history"])).findings
+
+
+def test_first_write_survives_a_failover():
+    async def main(simulation):
+        async with folkmoot.open() as app, folkmoot.open() as other:
+            await app.list("l", codec="json").append(4)
+            await anyio.sleep(2)
+            follower = other.list("l")
+            simulation.kill_leader()
+            with anyio.fail_after(60):
+                await in_one_tick(follower.append(50), follower.append(51))
+            assert await app.list("l", codec="json").all() == [4, 50, 51]
+
+    simulate(main, seed=1)
 
 
 def test_member_rejoins_in_the_recorded_codec():

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -27,7 +26,6 @@ from typing import (
 import anyio
 
 from folkmoot.core import real_time
-from folkmoot.core.codec_record import CodecClaim, CodecMismatch
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -36,10 +34,8 @@ from folkmoot.core.errors import (
     Overloaded,
     ResourceDeleted,
     SessionClosed,
-    SessionExpired,
     UsageError,
 )
-from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.requests import CLOSED, Ending, Request
@@ -177,7 +173,7 @@ class Awaited:
 class Call(Awaited, Command, Generic[R]):
     """A command issued by `ResourceHandle.send()`."""
 
-    __slots__ = ("_original", "resource", "waiter")
+    __slots__ = ("resource", "waiter")
     is_plain: ClassVar[bool] = True
     """Whether it is nothing but its command, so that it can be done together with others."""
 
@@ -195,44 +191,8 @@ class Call(Awaited, Command, Generic[R]):
         if codec.pending is not None:
             encoding, codec.pending = codec.pending, None
             if not self.keeps_place:
-                self._claim_codec(encoding, name, args, fence)
-
-    def _claim_codec(
-        self, encoding: Encoding, name: str, args: tuple[Any, ...], fence: tuple[int, int] | None
-    ) -> None:
-        """Attach a claim, and keep what is needed to encode the command again."""
-        codec, is_alone = self.target.codec, self.resource.client.collector is None
-        self.claim = CodecClaim(encoding.codec, follows=encoding.convert is not None)
-        self._original = None  # a transaction is repeated as a whole
-        if encoding.convert is not None and is_alone:
-            self._original = encoding.convert, name, args, fence
-            if (likely := codec.hint or codec.followed) != encoding.codec:
-                with suppress(FolkmootError):  # it may be outdated, so let the servers decide
-                    self._encode_as(likely)
-
-    def _encode_as(self, codec: str) -> None:
-        """Become an unsent command whose values are in another codec."""
-        assert self._original is not None, "only a command that follows the record is converted"
-        convert, name, args, fence = self._original
-        Command.__init__(self, self.target, name, convert(args, codec), fence)
-        self.claim = CodecClaim(codec, follows=True)
-
-    def finished(self) -> None:
-        """Wake the task that waits, unless the command must be repeated in the recorded codec."""
-        if self.error is None:
-            self.waiter.set_result(self.value)
-        elif self.claim is None or self.error.code != CodecMismatch.code or not self._original:
-            self.waiter.set_exception(self.error)
-        elif self.session_id != self.resource.session_id:
-            text = f"{self.describe()}: the session has ended; this command was not applied"
-            self.waiter.set_exception(SessionExpired(text))
-        elif not self.waiter.done:
-            try:
-                self._encode_as(self.target.codec.followed)
-                self.resource.client.issue(self)
-            except FolkmootError as error:
-                self.error = error
-                self.waiter.set_exception(error)
+                self.is_alone = resource.client.collector is None
+                self.claim_codec(encoding, name, args, fence)
 
     async def wait(self, timeout: Duration | None = None) -> R:
         """Wait for the result. Cancellation or a timeout withdraws the command if it is unsent.

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group
 from folkmoot.core.client_frames import DIRECTORY, encode_commands
-from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, claim_in, without_claim
+from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, claim_in, followed, without_claim
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.resource_directory import TOGETHER
@@ -68,6 +68,26 @@ def _without_codecs(group: Group) -> Group:
             text = f"'set_codec' needs feature level {CODEC_LEVEL}. Upgrade all members first."
             instead[position] = _instead(operation, BadCommand(text))
     return marked(group, instead) if instead else group
+
+
+def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dict[int, str]:
+    """Return the records that admitted commands failed to follow, by sequence number."""
+    found, claimed = {}, set()
+    for sequence, (reference, *_) in enumerate(operations, first):
+        if type(reference) is not list or not reference[3].get(CODEC_KEY):
+            continue
+        name, claim = reference[0], claim_in(reference[3])
+        resource = directory.named(name)
+        record = "" if resource is None else resource.codec
+        if not claim.follows:
+            claimed.add(name)  # it may set the record first
+        elif (
+            claim.codec != followed(record)
+            and not claim.is_repeated
+            and (record or name not in claimed)
+        ):
+            found[sequence] = record
+    return found
 
 
 def _premature(

@@ -9,6 +9,7 @@ goes on from there. Refused is what the log could not apply: it would only grow.
     beyond the window of unacknowledged answers     Overloaded
     too many bytes, of a session that is held        Overloaded        (see outstanding_commands.py)
     frees nothing, while the leader is short of room StorageFull       (see storage_full.py)
+    values that are not in the recorded codec        CodecMismatch     (see core/codec_record.py)
 
 Single commands that no state could make right have a marker in their place
 (core/replica/admission.py).
@@ -27,14 +28,16 @@ from folkmoot.core.client_frames import (
     decode_operations,
     frame_parts_max,
 )
+from folkmoot.core.codec_record import CODEC_KEY, CodecMismatch, encode_refusal
 from folkmoot.core.errors import Overloaded, RemoteProtocolError, StorageFull
-from folkmoot.core.replica.admission import admitted
+from folkmoot.core.replica.admission import admitted, wrong_codecs
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.storage_full import sift
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.clients import Clients
 
+_CODEC_KEY_BYTES = CODEC_KEY.encode()
 ACKNOWLEDGE_S = 30.0
 """So long a client may leave answers unacknowledged that keep its next commands out of the log."""
 
@@ -73,6 +76,13 @@ class CommandGate:
         if replica.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
             group = replica.gatekeeper.sift(connection, group, now)
         group = admitted(group, replica.multiplexer, replica.member_types)
+        if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
+            state = replica.multiplexer
+            if records := wrong_codecs(group.decoded, first, state.directory):
+                self._refuse(
+                    connection, first, CodecMismatch.code, encode_refusal(state.index, records)
+                )
+                return
         shortage = replica.shortage(now)
         if shortage is not None:
             is_new = low_water >= connection.resumed_at

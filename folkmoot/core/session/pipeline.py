@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from operator import attrgetter
 from typing import Any, ClassVar
@@ -27,7 +28,6 @@ from folkmoot.core.client_frames import (
     DIRECTORY,
     PART_BYTES,
     commands_frame,
-    pack_resource,
     weigh_operation,
 )
 from folkmoot.core.codec_record import CodecClaim, CodecMismatch
@@ -41,6 +41,7 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
+from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,
     WINDOW_BYTES,
@@ -143,7 +144,17 @@ class SentOperation:
 class Command(SentOperation):
     """An operation that goes through the log. `sequence` is 0 until its frame is built."""
 
-    __slots__ = ("head_bytes", "number", "sequence", "session_id", "together")
+    __slots__ = (
+        "_original",
+        "head_bytes",
+        "is_alone",
+        "number",
+        "sequence",
+        "session_id",
+        "together",
+    )
+    is_alone: bool
+    """Whether it is outside any transaction. Set only if it has a claim."""
     keeps_place: ClassVar[bool] = False
     """Whether it is sent again, before all that follows it, when an overloaded server refuses it.
     What gives something back must: later it could undo what was taken anew meanwhile."""
@@ -164,6 +175,24 @@ class Command(SentOperation):
         self.sequence = 0
         self.session_id = 0
         """The session under which it was sent."""
+
+    def claim_codec(
+        self, encoding: Encoding, name: str, args: tuple[object, ...], fence: tuple[int, int] | None
+    ) -> None:
+        """Attach a claim, and keep what is needed to encode the command again."""
+        self.claim = CodecClaim(encoding.codec, follows=encoding.convert is not None)
+        if encoding.convert is not None:
+            self._original = encoding.convert, name, args, fence
+            codec = self.target.codec
+            if (likely := codec.hint or codec.followed) != encoding.codec:
+                with suppress(FolkmootError):  # it may be outdated, so let the servers decide
+                    self.encode_as(likely)
+
+    def encode_as(self, codec: str) -> None:
+        """Convert the values of an unsent command that follows the record. It keeps its place."""
+        convert, name, args, fence = self._original
+        SentOperation.__init__(self, self.target, name, convert(args, codec), fence)
+        self.claim = CodecClaim(codec, follows=True)
 
     @property
     def size_bytes(self) -> int:
@@ -377,11 +406,16 @@ class Pipeline:
             command.head_bytes = 0
         del taken[begin:]
 
-    def drop_codec_claims(self) -> None:
-        """Prepare unanswered commands for an older server, which would take claims for settings."""
+    def renew_codec_claims(self) -> None:
+        """Mark the claims of unanswered commands as repeated, or drop them for an older server."""
         for command in self.in_flight:
             if command.by_name:
-                head = pack_resource(command.target.by_name, fenced=command.fenced)
+                claim, resource_id = (
+                    command.claim,
+                    0 if command.target.is_left else command.resource_id,
+                )
+                claim = claim and claim._replace(resource_id=resource_id, is_repeated=True)
+                head = command.target.head_by_name(claim, fenced=command.fenced)
                 self.flight_bytes += len(head) - command.head_bytes
                 command.body = head + command.body[command.head_bytes :]
                 command.head_bytes = len(head)

@@ -130,9 +130,9 @@ class Target:
             self._heads = self._make_heads(self.id if self.known else self._reference())
         return self._heads[fenced]
 
-    def head_by_name(self) -> bytes:
-        """The head of an unfenced operation that must not rely on the id."""
-        return pack_resource(self._reference())
+    def head_by_name(self, claim: CodecClaim | None = None, *, fenced: bool = False) -> bytes:
+        """The head of an operation that must not rely on the id."""
+        return pack_resource(self._reference(claim), fenced=fenced)
 
     def head_with_claim(self, claim: CodecClaim, *, fenced: bool) -> tuple[bytes, bool]:
         """Return the head of a command that has a codec claim, and whether it is by name."""
@@ -140,8 +140,8 @@ class Target:
         holds = codec.is_settled and (not claim.follows or claim.codec == codec.followed)
         if holds or not codec.is_supported:
             return self.head(fenced=fenced), not self.known
-        claim = CodecClaim(claim.codec, claim.follows, self.id if self.known else 0)
-        return pack_resource(self._reference(claim), fenced=fenced), True
+        claim = claim._replace(resource_id=self.id if self.known else 0)
+        return self.head_by_name(claim, fenced=fenced), True
 
     def _reference(self, claim: CodecClaim | None = None) -> object:
         """Return `by_name`, with a claim if the server accepts one."""

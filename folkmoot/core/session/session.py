@@ -331,8 +331,7 @@ class SessionClient:
         except ConfigError as error:
             raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
         self.traffic.targets.support_codecs(CODEC_KEY in told)
-        if CODEC_KEY not in told:
-            self.traffic.pipeline.drop_codec_claims()
+        self.traffic.pipeline.renew_codec_claims()
         self.traffic.keep_to(limits, self._effects)
         self.signs.keep_to(limits)
 

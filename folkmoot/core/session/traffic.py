@@ -13,6 +13,7 @@ from itertools import repeat
 from typing import Any
 
 from folkmoot.core.client_frames import FrameType, encode, parts_max
+from folkmoot.core.codec_record import CodecMismatch, decode_refusal, followed
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import (
     FolkmootError,
@@ -184,8 +185,47 @@ class Traffic:
             self.seen_index = index
         if not errors:
             return None
+        if not self.pipeline.in_flight:
+            self._repeat_mismatched(begin, effects)
         found = (one.error for one in effects.answers[begin:])
         return next((error for error in found if isinstance(error, SessionEnded)), None)
+
+    def _repeat_mismatched(self, begin: int, effects: SessionEffects) -> None:
+        """Resend the last commands if the record changed while they were on their way.
+
+        One that a later command has overtaken keeps its error, because session order must hold.
+        """
+        commands: list[Command] = []
+        for one in reversed(effects.answers[begin:]):
+            is_mismatch = one.claim and one.error and one.error.code == CodecMismatch.code
+            if not (is_mismatch and isinstance(one, Command) and one.is_alone):
+                break
+            commands.append(one)
+        if commands:
+            del effects.answers[-len(commands) :]
+            codecs = {one.target: one.target.codec.followed for one in commands}
+            self._resend_as(commands[::-1], codecs, effects)
+
+    def _resend_as(
+        self, commands: list[Command], codecs: dict[Target, str], effects: SessionEffects
+    ) -> None:
+        """Put commands back in their places, and convert all unsent values for these targets."""
+        self.reads.repeat_behind(commands[0].number)
+        self.pipeline.take_back(commands)
+        for command in list(self.pipeline.outbox.values()):
+            is_affected = command.target in codecs and command.number in self.pipeline.outbox
+            if is_affected and command.claim and command.claim.follows:
+                error: FolkmootError | None
+                try:
+                    command.encode_as(codecs[command.target])
+                    error = self.too_large(command)
+                except FolkmootError as failure:
+                    error = failure
+                if error is not None:
+                    self.pipeline.withdraw(command)
+                    for one in command.together or (command,):
+                        finish(one, error, effects)
+        self.refuse_too_many(self.pipeline.waiting_together(), effects)
 
     def refused(
         self, first: int, code: str, message: str, now: float, effects: SessionEffects
@@ -196,8 +236,17 @@ class Traffic:
         at, and some of it may well be taken (a release, a delete): it is sent again, in its place.
         Under overload the same goes for each command that `keeps_place`, after a pause.
         """
+        index, records = decode_refusal(message) if code == CodecMismatch.code else (0, {})
         end = self.pipeline.frame_end(first)
         freed, again = self.pipeline.refused(first)
+        if code == CodecMismatch.code and freed:
+            codecs = {}
+            for command in freed:
+                if (record := records.get(command.sequence)) is not None:
+                    command.target.codec.learn(record, index)
+                    codecs[command.target] = followed(record)
+            self._resend_as(freed, codecs, effects)
+            return again
         if code == StorageFull.code:
             kept = [command for command in freed if command.sequence > end]
             freed = freed[: len(freed) - len(kept)]

@@ -24,7 +24,7 @@ def write(client, claim):
 def test_record_and_its_changes_survive_snapshots():
     log = new_log()
     client = log.client()
-    resource_id = write(client, ["json", False, 0])[0]
+    resource_id = write(client, ["json", False, 0, False])[0]
     for before, after in ("json", "bytes"), ("bytes", ""), ("", "json"):
         log.restart()
         assert log.query(0, "find_codec", "m") == [resource_id, "map", before]
@@ -33,7 +33,7 @@ def test_record_and_its_changes_survive_snapshots():
 
 def test_digest_covers_the_record():
     log = new_log()
-    write(log.client(), ["json", False, 0])
+    write(log.client(), ["json", False, 0, False])
     resource = log.mux.directory.named("m")
     digest, compared = log.mux.digest(), _digest(resource)
     resource.codec = "msgpack"
@@ -41,7 +41,9 @@ def test_digest_covers_the_record():
     assert log.mux.digest() != digest
 
 
-@pytest.mark.parametrize("claim", [1, ["json"], ["x" * 33, False, 0], ["<b>", False, 0]])
+@pytest.mark.parametrize(
+    "claim", [1, ["json"], ["x" * 33, False, 0, False], ["<b>", False, 0, False]]
+)
 def test_malformed_claim_is_refused(claim):
     log = new_log()
     assert write(log.client(), claim)[0] == "bad_command"
@@ -53,7 +55,7 @@ def test_claim_does_not_recreate_a_deleted_resource():
     client = log.client()
     resource_id = write(client, None)[0]
     client.do(0, "delete", resource_id)
-    assert write(client, ["json", False, resource_id])[0] == "resource_deleted"
+    assert write(client, ["json", False, resource_id, False])[0] == "resource_deleted"
 
 
 def test_reader_cannot_record_a_codec():
@@ -63,6 +65,6 @@ def test_reader_cannot_record_a_codec():
     admin.do(0, "set_rules", "client/admin", "", ["admin"], True)
     admin.do(0, "set_rules", "client/reader", "m", ["read"], True)
     assert admin.do(0, "enforce_rules", True) is None
-    answer = reader.do(["m", "map", 1, {CODEC_KEY: ["json", False, 0]}], "check", "k", 0)
+    answer = reader.do(["m", "map", 1, {CODEC_KEY: ["json", False, 0, False]}], "check", "k", 0)
     assert (answer[0], answer[3]) == (resource_id, "")
     assert reader.do(0, "set_codec", resource_id, "json")[0] == "permission_denied"
