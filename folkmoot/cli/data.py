@@ -101,6 +101,7 @@ def _show_change(options: Options, key: str, revision: int | None) -> None:
 @click.pass_obj
 def set_(
     options: Options,
+    /,
     type_: Type | None,
     raw: bool,
     codec: Codec | None,
@@ -155,6 +156,7 @@ def set_(
 @click.pass_obj
 def add(
     options: Options,
+    /,
     type_: Type | None,
     codec: Codec | None,
     kind: str | None,

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 @click.argument("action", type=click.Choice(["get", "set", "del"]), default="get")
 @click.argument("value", required=False)
 @click.pass_context
-def value(context: click.Context, action: str, **arguments: Any) -> int:
+def value(context: click.Context, /, action: str, **arguments: Any) -> int:
     """Print, set or delete the value NAME. The options are those of `get`, `set` and `del`.
 
     \b
