@@ -216,6 +216,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
 
 def _weight(name: str, key: str) -> bytes:
     """Return how much a member wants a key: the one with the greatest weight has it."""
+    if isinstance(key, str):
+        key = str.__str__(key)  # an enum member would format as its name
     return hashlib.blake2b(f"{name}\0{key}".encode(), digest_size=8).digest()
 
 

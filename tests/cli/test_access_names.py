@@ -3,6 +3,7 @@
 import click
 import pytest
 
+import folkmoot
 from folkmoot.cli import access
 
 
@@ -29,3 +30,13 @@ def test_names_with_inner_spaces_and_other_scripts_are_accepted():
 def test_a_prefix_is_suggested_only_if_it_covers_the_pattern(pattern, advice):
     with pytest.raises(click.BadParameter, match=advice):
         parse(access.deny, "billing", pattern)
+
+
+@pytest.mark.anyio
+async def test_a_name_that_covers_no_resource_is_detected():
+    async with folkmoot.open("memory://") as cluster:
+        for name in "wages:2026", "hr/files":
+            await cluster.map(name).set("k", 1)
+        directory = access._Directory(cluster, 10)
+        names = ["wages:", "wages:2026", "hr", "hr,", "h"]
+        assert [one for one in names if await directory.has_resources(one)] == ["wages:2026", "hr"]
