@@ -22,7 +22,9 @@ def test_a_stray_character_is_rejected_only_on_admission(name):
     assert admin.do([0, "set_rules", [ANN, name, ["read"], None]]) == []
 
 
-def test_a_logged_rule_still_applies():
+def test_a_logged_rule_still_applies(monkeypatch):
+    # Admit the rule as an older leader would.
+    monkeypatch.setattr("folkmoot.core.replica.admission.check_rule", lambda *_: None)
     world = World()
     world.rule("wages\r", "read", allows=False)
     assert world.root.do(0, "set_rules", ANN, "wages\r", ["read"], None) == 1
