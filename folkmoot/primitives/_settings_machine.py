@@ -71,16 +71,18 @@ class ConfigurableMachine(Machine):
             ) from error
         return empty.folkmoot_config()
 
-    def folkmoot_wrap(self, state: Any) -> Any:
+    def folkmoot_wrap(self, state: list[Any]) -> list[Any]:
         """Add the settings, if they were configured, to a snapshot or remainder."""
         if not self.folkmoot_is_configured:
             return state
-        return {_SETTINGS: self.folkmoot_config(), "state": state}
+        # Appended, because some states are already nested as deeply as the codec allows.
+        return [*state, {_SETTINGS: self.folkmoot_config()}]
 
-    def folkmoot_unwrap(self, data: Any) -> Any:
+    def folkmoot_unwrap(self, data: list[Any]) -> list[Any]:
         """Restore the settings that `folkmoot_wrap` added, and return the state."""
-        if type(data) is not dict or _SETTINGS not in data:
+        *state, last = data
+        if type(last) is not dict or _SETTINGS not in last:
             return data
         self.folkmoot_is_configured = True
-        self.folkmoot_load_config(data[_SETTINGS])
-        return data["state"]
+        self.folkmoot_load_config(last[_SETTINGS])
+        return state
