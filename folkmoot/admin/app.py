@@ -42,7 +42,7 @@ from folkmoot.transport.address import format_address, origin_of
 if TYPE_CHECKING:
     from folkmoot.core.config import NodeConfig
     from folkmoot.core.server.server import Server
-    from folkmoot.transport.base import Transport
+    from folkmoot.transport.link import Transport
 
 REQUESTS_MAX = 32
 """That wait for the server at one time."""
@@ -184,7 +184,7 @@ class AdminApp:
             raise PermissionDenied("data browsing is off on this server: set admin.browse_data")
         _check_same_origin(scope)
         _check_origin_header(scope)
-        server = self._server()
+        self._server()  # a node that has not started has no transport
         # A mounted application has no `HttpServer` in front of it to check the host.
         hosts = f"{admin.listen},{admin.allowed_hosts}"
         if not self._node.transport.identity and has_foreign_host(scope, hosts):
@@ -200,7 +200,7 @@ class AdminApp:
 
         work: Work = {one.__name__: one for one in (*READS, *EDITS)}[path.rpartition("/")[2]]
         body = await read_body(scope[_RECEIVE]) if scope["method"] == "POST" else b""
-        with Conversation(server, caller, PAGE_TIMEOUT_S) as talk:
+        with Conversation(self._server(), caller, PAGE_TIMEOUT_S) as talk:
             await talk.read(DIRECTORY, "count")  # authenticate before parsing the body
             found = await work(talk, Parameters(scope["query_string"], body))
         return Response(json.dumps(found), content_type="application/json")

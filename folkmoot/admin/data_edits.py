@@ -34,11 +34,9 @@ async def delete_entry(talk: Conversation, given: Parameters) -> str:
     """Delete a key if it still has the given version."""
     source = await source_to_edit(talk, given, "delete")
     key, version = given.text("key"), given.number("version")
-    if source.type == "tree":  # `cut` checks for children itself, but takes no version
-        children, *_ = await talk.read(source.id, "page", f"{key}/", "", None, 1, False)
-        if children:
-            raise ConditionFailed(f"{key!r} has children: delete them first")
-    await _apply(source, "delete_entry", ["delete", key, version])
+    # In a tree, a plain delete would orphan the node's children.
+    command = "cut_leaf" if source.type == "tree" else "delete"
+    await _apply(source, "delete_entry", [command, key, version])
     return "Deleted."
 
 

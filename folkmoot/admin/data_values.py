@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import json
 from contextlib import suppress
+from itertools import accumulate
 
 import attrs
 from anyio import to_thread
@@ -23,7 +24,6 @@ from folkmoot.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 PREVIEW_BYTES_MAX = 2 << 10
 PREVIEW_CHARS_MAX = 200
 EDIT_BYTES_MAX = 64 << 10
-_SAMPLES_MAX = 8
 
 
 @attrs.frozen
@@ -101,8 +101,8 @@ async def encoding_of(source: Source, given: Parameters) -> Encoding:
         codec = choose_codec(where, recorded, explicit=explicit, option=option)
         return Encoding(codec, explicit or f"{recorded} (recorded)")
     # Always the first page, so that the choice does not depend on a search.
-    stored = [entry.data for entry in (await source.page(Parameters(b""))).entries]
-    samples = [data for data in stored if len(data) <= EDIT_BYTES_MAX][:_SAMPLES_MAX]
+    stored = sorted((one.data for one in (await source.page(Parameters(b""))).entries), key=len)
+    samples = stored[: sum(total <= EDIT_BYTES_MAX for total in accumulate(map(len, stored)))]
     if stored and not samples:
         return Encoding(None, "Codec", f"{where} has no recorded codec: choose one with {option}")
     try:

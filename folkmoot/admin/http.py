@@ -51,6 +51,7 @@ _UNUSUAL = re.compile(rb"[ \t]{%d}|[\x00-\x08\x0b\x0c\x0e-\x1f]" % _BLANKS_MAX)
 """h11 takes seconds to refuse a header of many blanks and a control character."""
 _PAUSE_S = 0.005
 """Between two pieces of requests, however many come at one moment."""
+_LINGER_S = 1.0
 _FORBIDDEN = "default-src 'none'; frame-ancestors 'none'; base-uri 'none'; form-action 'none'; "
 _FOR_TOOLS = "/metrics", "/health/"
 """They come by any name, and are told no name."""
@@ -218,6 +219,7 @@ class HttpServer:
             await Response(FOREIGN_HOST, HTTPStatus.MISDIRECTED_REQUEST).send(exchange.send)
         else:
             await self._app(scope, exchange.receive, exchange.send)
+        await exchange.discard_body()
 
     def _is_by_foreign_name(self, scope: Message) -> bool:
         return has_foreign_host(scope, self._allowed_hosts)
@@ -270,6 +272,12 @@ class _Exchange:
         body, self._buffered = self._buffered[: self._unread_bytes], b""
         self._unread_bytes -= len(body)
         return {"type": "http.request", "body": body, "more_body": self._unread_bytes > 0}
+
+    async def discard_body(self) -> None:
+        """Closing with unread data resets the connection, which can lose the response."""
+        with anyio.move_on_after(_LINGER_S):
+            while 0 < self._unread_bytes <= BODY_BYTES_MAX:
+                await self.receive()
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":

@@ -5,6 +5,7 @@ Pure: no I/O, no clock, no randomness. `tree.py` is the other half, and checks t
     commands   those of a map, which look at no parent, and
                grow(path, value, owner) -> revision, or nil where it is there
                cut(path, deep) -> [revision, how many nodes], or nil where it is absent
+               cut_leaf(path, if_version) -> the same
     queries    those of a map; children(path, after) -> [names, whether there are more]
 """
 
@@ -27,6 +28,7 @@ from folkmoot.primitives.map_machine import (
     PAGE_KEYS_MAX,
     MapMachine,
     Owner,
+    Version,
 )
 
 LOOKED_MAX = 10_000
@@ -87,6 +89,14 @@ class TreeMachine(MapMachine):
         for node in (*reversed(nodes), path):
             self._remove(context, node, "removed")
         return context.index, len(nodes) + 1
+
+    @command
+    @frees
+    def cut_leaf(self, context: Context, path: str, if_version: Version) -> tuple[int, int] | None:
+        """Remove a node if it has this version and no children."""
+        if if_version != ANY:
+            self._check_version(context, path, if_version)
+        return self.cut(context, path, deep=False)
 
     @query
     def children(self, context: QueryContext, path: str, after: str) -> tuple[list[str], str]:

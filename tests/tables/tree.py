@@ -15,6 +15,7 @@ def more(random: Random, number: int) -> list[Operation]:
     return [
         *[("grow", [path, b"x", random.choice([0, 0, -1])])] * 4,
         *[("cut", [path, random.random() < 0.5])] * 2,
+        ("cut_leaf", [path, random.choice([-1, -1, 1])]),
     ]
 
 
@@ -46,4 +47,6 @@ async def use(cluster: Any, other: Any) -> None:
             await mine.get(path)
 
 
-TABLE = table_of_kin(use, more, frees={"cut"}, idle=[("grow", ["/x/y", b""]), ("cut", ["x", True])])
+TABLE = table_of_kin(
+    use, more, frees={"cut", "cut_leaf"}, idle=[("grow", ["/x/y", b""]), ("cut", ["x", True])]
+)
