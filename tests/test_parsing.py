@@ -5,7 +5,7 @@ import pytest
 
 import folkmoot
 from folkmoot import config_sources
-from folkmoot.cli.argument_types import BOOLEAN, SECONDS, Days, Size
+from folkmoot.cli.argument_types import SECONDS, Days, Size
 from folkmoot.cli.options import Options
 from folkmoot.config_sources import (
     SETTINGS,
@@ -16,14 +16,15 @@ from folkmoot.config_sources import (
 )
 
 DURATION, SIZE, SWITCH = "slow_operation_s", "storage.reserve_bytes", "storage.fsync"
-FLAGS = {DURATION: SECONDS, SIZE: Size(min=0), SWITCH: BOOLEAN}
+FLAGS = {DURATION: SECONDS, SIZE: Size(min=0)}
 
 
 def readers(path, text):
     yield lambda: from_document(f'{path} = "{text}"', "a.toml")[path].value
     yield lambda: from_environment({SETTINGS[path].env: text + "\r"})[path].value
     yield lambda: from_assignments([f"{path}={text}"], "--set")[path].value
-    yield lambda: FLAGS[path](text)
+    if path in FLAGS:
+        yield lambda: FLAGS[path](text)
 
 
 @pytest.mark.parametrize(
@@ -36,7 +37,7 @@ def readers(path, text):
 )
 def test_all_sources_agree(path, cases):
     for text, value in cases.items():
-        assert [read() for read in readers(path, text)] == [value] * 4
+        assert {read() for read in readers(path, text)} == {value}
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from folkmoot.core.parsing import parse_boolean, parse_duration, parse_size
+from folkmoot.core.parsing import parse_duration, parse_size
 
 
 def _parse(parser: Callable[[str], object], value: object) -> Any:
@@ -63,14 +63,6 @@ class Days(Whole):
                     self.fail(f"{value!r} is not a whole number of days.", param, ctx)
                 value = int(days)
         return int(super().convert(value, param, ctx))
-
-
-class Boolean(click.types.BoolParamType):
-    """The same spellings of true and false as in settings."""
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> bool:
-        """Return the value, or fail."""
-        return bool(_parse(parse_boolean, value))
 
 
 class Name(click.types.StringParamType):
@@ -153,7 +145,6 @@ def command_meant(word: str, commands: Collection[str]) -> str:
     return next(iter(difflib.get_close_matches(word, commands, n=1)), "")
 
 
-BOOLEAN = Boolean()
 NAME = Name()
 KEY = Key()
 SECONDS = Number(min=0, min_open=True)
