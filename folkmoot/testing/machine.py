@@ -78,6 +78,7 @@ class MachineHarness:
         self.version = kind.type_version
         """The active machine version. Lower it to test how older entries are applied."""
         self.epoch = 0
+        self.unix_offset = 0
         """Increase this and `index` to simulate a restored cluster."""
         self.overdue: set[int] = set()
         """The sessions for which `is_overdue()` returns true."""
@@ -266,7 +267,7 @@ class MachineHarness:
     def set_deadline(self, key: str, time: int) -> None:
         """Enter a deadline."""
         Deadlines().set(0, key, time)  # raises as on a server
-        self.deadlines[key] = time
+        self.deadlines[key] = int(time)
 
     def postpone_deadline(self, key: str, milliseconds: int) -> None:
         """Move a deadline later, if it exists."""

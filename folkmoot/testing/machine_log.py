@@ -37,7 +37,7 @@ class _RestoreContext:
             f"two items that live, one of entry {self.index}, set the deadline {key!r}: the older "
             "one was not superseded"
         )
-        self.deadlines[key] = time
+        self.deadlines[key] = int(time)
 
 
 @attrs.define

@@ -131,7 +131,7 @@ def sessions_evicted_outside_the_log(self: Multiplexer, time: int) -> list[int]:
     return due
 
 
-@plants(Multiplexer, "_nothing", test="test_bug_g4_only_an_entry_ends_a_session_and_by_log_time")
+@plants(Multiplexer, "_tick", test="test_bug_g4_only_an_entry_ends_a_session_and_by_log_time")
 def passing_time_ends_sessions(self: Multiplexer, group: Group, index: int) -> None:
     """After a stall the first tick ends them all, before their signs of life are read."""
     sessions_evicted_outside_the_log(self, self.time)
