@@ -76,14 +76,6 @@ def caller() -> object:
     return ON_BEHALF_OF.get() or running_task()
 
 
-def is_stray_cancellation(error: BaseException) -> bool:
-    """Whether the running task got this from awaiting a cancelled task, not by being cancelled."""
-    if not isinstance(error, asyncio.CancelledError):
-        return False
-    task = asyncio.current_task()
-    return task is not None and not task.cancelling()
-
-
 def _no_loop() -> UsageError:
     return UsageError(
         "no event loop runs in this thread: call this from a coroutine under asyncio or trio "

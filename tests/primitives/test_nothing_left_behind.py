@@ -479,7 +479,8 @@ def test_a_watch_that_is_deleted_while_it_reads_anew_gives_nothing_behind_the_ho
         for step in range(40):
             mine, theirs = a.map(f"m{step}"), b.map(f"m{step}")
             async with mine.watch(buffer=1) as changes:
-                await theirs.set_many({"x": 1, "y": 1})
+                await theirs.set("x", 1)
+                await theirs.set("y", 1)
                 id_ = mine._resource.resource_id
                 await anyio.sleep(0.1)
                 reading = asyncio.create_task(anext(changes))
@@ -499,7 +500,9 @@ def test_a_watch_that_is_deleted_while_it_reads_anew_gives_nothing_behind_the_ho
 def test_a_watch_that_is_closed_while_it_reads_anew_is_exhausted() -> None:
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         async with a.map("m").watch(buffer=1) as changes:
-            await a.map("m").set_many({"x": 1, "y": 1})
+            await a.map("m").set("x", 1)
+            await a.map("m").set("y", 1)
+            await a.map("m").size()  # both events arrive before this response
             asyncio.get_running_loop().call_soon(changes.close)
             assert [one async for one in changes] == []
 

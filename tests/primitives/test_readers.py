@@ -71,7 +71,8 @@ def test_a_watch_that_falls_behind_does_not_subscribe_again(
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         async with a.map("m").watch(prefix="k", buffer=1) as changes:
-            revision = await b.map("m").set_many({"k1": 1, "k2": 2})
+            await b.map("m").set("k1", 1)
+            revision = await b.map("m").set("k2", 2)
             await anyio.sleep(1)
             with monkeypatch.context() as patch:
                 patch.setattr(type(changes._request), "subscribe", refuse)
