@@ -92,6 +92,9 @@ class Output:
 
     def line(self, text: str) -> None:
         """Write one line at once: the reader of a pipe must not wait for a full buffer."""
+        if self.as_json and getattr(self.file, "encoding", None) not in (None, "utf-8", "UTF-8"):
+            # The stream's own escapes, such as \xe9, are not valid JSON.
+            text = _BEYOND_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
         self.file.write(text + "\n")
         self.file.flush()
 

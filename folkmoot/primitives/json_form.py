@@ -81,7 +81,7 @@ def stored_from_form(form: object, codec: CodecName) -> bytes:
 def loads(text: str) -> Any:
     """Parse strict JSON. Raises ValueError, also for duplicate keys and numbers that overflow."""
     try:
-        return DECODER.decode(text)
+        return _STRICT_DECODER.decode(text)
     except RecursionError:
         raise ValueError("the value is nested too deeply") from None
 
@@ -137,6 +137,7 @@ _TAGS: dict[str, tuple[type, Callable[[Any], object], str]] = {
     "$map": (list, _from_pairs, "a list of [key, value] pairs with distinct keys"),
     RAW: (str, _from_base64, "a Base64 string"),
 }
-DECODER = json.JSONDecoder(
-    object_pairs_hook=_unique, parse_float=_finite, parse_constant=_reject_constant
-)
+_decoder = functools.partial(json.JSONDecoder, object_pairs_hook=_unique, parse_float=_finite)
+_STRICT_DECODER = _decoder(parse_constant=_reject_constant)
+DECODER = _decoder()
+"""Like `loads`, but accepts the NaN and Infinity that Python's `json` module writes."""

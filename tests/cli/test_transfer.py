@@ -192,6 +192,11 @@ def test_plain_object_errors_name_their_line(shell, application, text):
     assert application.resources() == []
 
 
+def test_plain_json_is_literal_and_may_hold_nan(shell, application):
+    shell("import - --into m", stdin='{"a": NaN, "b": {"$int": "1"}}')
+    assert repr(application.map("m").values()) == "[nan, {'$int': '1'}]"
+
+
 def test_json_is_streamed_across_any_chunk_boundary(monkeypatch):
     document = {
         f"é{n}": one for n, one in enumerate([-1.5e-30, "😀" * 9, [True, None], 10**30] * 9)
