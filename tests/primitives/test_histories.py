@@ -21,6 +21,11 @@ CASES = [
 ]
 
 
+def fits(rule, value):
+    """Check the type first: wording a fault for every mismatch dominates the run time."""
+    return (rule.kinds is None or type(value) in rule.kinds) and rule.fault(value) is None
+
+
 def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operation]]:
     """Add each query to the table's commands, with arguments that these commands have."""
 
@@ -31,7 +36,7 @@ def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operati
         known.append([one for one in known if type(one) is str][-2:])
         for name, query in machine.queries.items():
             rules = [rule for _, rule in query.parameters]
-            fitting = [[one for one in known if rule.fault(one) is None] for rule in rules]
+            fitting = [[one for one in known if fits(rule, one)] for rule in rules]
             found.append((name, [random.choice(values) for values in fitting]))
         return found
 
