@@ -27,6 +27,7 @@ from folkmoot.primitives.view_contents import Deferred, Encoded, State
 
 _ENTRY_BYTES = 250
 """The approximate memory of an entry, apart from its key and encoded value."""
+_CODEC_CHECK_S = 1.0
 _POLL_S = 0.25
 """How often `wait_for` asks about a revision that the cluster has not reached."""
 
@@ -46,8 +47,13 @@ class _Copy:
 
     def clear(self) -> None:
         self._items: dict[str, Any] = {}
-        self._sizes: dict[str, int] = {}
+        self._data: dict[str, bytes] = {}
         self._bytes = 0
+        self._codec = self._source.values.name
+
+    @property
+    def has_new_codec(self) -> bool:
+        return self._codec != self._source.values.name
 
     def change(self, event: WatchEvent) -> NoReturn:
         raise NotImplementedError(f"a view applies batches, not the single event {event}")
@@ -70,7 +76,11 @@ class _Copy:
         return State(self._items, revision)
 
     def apply(self, events: list[WatchEvent], revision: int) -> State:
-        if events:
+        if self.has_new_codec:
+            values = self._source.values
+            self._items = {key: Encoded(data, values) for key, data in self._data.items()}
+            self._codec = values.name
+        elif events:
             self._items = self._items.copy()
         for event in events:
             if event.kind == "cleared":
@@ -78,16 +88,20 @@ class _Copy:
             elif event.kind == "set":
                 self._set(*event.payload[:2])
             else:
-                self._items.pop(event.payload[0], None)
-                self._bytes -= self._sizes.pop(event.payload[0], 0)
+                self._remove(event.payload[0])
         self._check(self._bytes)
         return State(self._items, revision)
 
     def _set(self, key: str, data: bytes) -> None:
         if key in self._source.where:
-            size = _size(key, data)
-            self._bytes += size - self._sizes.get(key, 0)
-            self._items[key], self._sizes[key] = Encoded(data, self._source.values), size
+            old = self._data.get(key)
+            self._bytes += _size(key, data) if old is None else len(data) - len(old)
+            self._items[key], self._data[key] = Encoded(data, self._source.values), data
+
+    def _remove(self, key: str) -> None:
+        if key in self._data:
+            self._bytes -= _size(key, self._data.pop(key))
+            del self._items[key]
 
     def _check(self, size: int) -> None:
         if size > self._max_bytes:
@@ -137,6 +151,7 @@ class Follower:
                 await self._watch.__aenter__()
                 state = await anext(self._watch)
             self._client.start_task(self._run)
+            self._client.start_task(self._follow_codec)
         except BaseException:
             self.close()
             raise
@@ -198,6 +213,13 @@ class Follower:
             self.close(error)
         finally:
             self.close()
+
+    async def _follow_codec(self) -> None:
+        """Decode again if the resource's codec record changes, which is no event of a watch."""
+        while not self._is_closed:
+            if self._copy.has_new_codec:
+                self._watch.advance()
+            await anyio.sleep(_CODEC_CHECK_S)
 
     def _fail(self, error: Exception) -> None:
         self._update(self.state, error)

@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 import folkmoot
+from folkmoot.stored_values import record_codec
 from folkmoot.testing import simulate
 
 
@@ -108,6 +109,9 @@ def test_view_uses_a_codec_that_is_recorded_later():
             view = await reader.map("m").cached()
             await view.wait_for(await writer.map("m", codec="json").set("k", 4))
             assert view["k"] == 4
+            await record_codec(writer.client, "m", "bytes")
+            await sim.sleep(2)
+            assert view["k"] == b"4"
 
     simulate(main, seed=1)
 
