@@ -15,7 +15,7 @@ import attrs
 from folkmoot.cli.encoding import typed_values
 from folkmoot.cli.values import SAMPLES, Type, TypedValues
 from folkmoot.core.errors import ResourceTypeError, UsageError
-from folkmoot.primitives._values import CodecName, PreEncoded
+from folkmoot.primitives._values import CodecName, PreEncoded, ResourceCodec
 from folkmoot.primitives.counter_machine import INT_MAX, INT_MIN
 from folkmoot.primitives.json_form import stored_from_form, stored_to_form
 from folkmoot.primitives.map_entries import RawEntry
@@ -86,7 +86,7 @@ class Adapter(ABC):
     ) -> None:
         self.cluster, self.name, self.timeout_s = cluster, name, timeout_s
         self.resource = cluster.client.resource(name, self.type_name, config=settings)
-        self._codec: CodecName | PreEncoded = "bytes"
+        self._codec: Any = "bytes"
 
     def __str__(self) -> str:
         return f"{self.type_name} {self.name!r}"
@@ -119,7 +119,8 @@ class Adapter(ABC):
 
     def write_as(self, codec: str | None) -> None:
         """Set the codec that a write to an empty resource records."""
-        self._codec = PreEncoded(codec) if codec and not self.fixed_codec else "bytes"
+        if codec and not self.fixed_codec:
+            self._codec = ResourceCodec(target=self.resource.target, explicit=PreEncoded(codec))
 
     # Commands
 

@@ -58,7 +58,8 @@ class Import:
         """Read an export, which must be complete."""
         line = source.line
         if (version := source.value()[MARK]) != VERSION:
-            raise LineError(line, f"the format is {version!r:.20}, not {VERSION}: upgrade Folkmoot")
+            advice = "upgrade Folkmoot" if type(version) is int else f"write the number {VERSION}"
+            raise LineError(line, f"unknown export format {version!r:.20}: {advice}")
         is_complete = False
         while source.peek():
             line, record = source.line, source.value()
