@@ -12,7 +12,8 @@ from typing import Protocol
 
 from folkmoot.core.session.addresses import NEVER
 
-_SWEEP_AT = 1024
+_SWEEP_AT = 32
+"""Small, because a finished call keeps its arguments and its result, which can be a whole page."""
 
 
 class Pending(Protocol):

@@ -57,3 +57,12 @@ def test_sweeping_costs_each_caller_a_few_looks_however_many_wait() -> None:
     for caller in callers:
         timeouts.add(caller.at, caller)
     assert sum(caller.looks for caller in callers) <= 2 * len(callers)
+
+
+def test_sequential_calls_retain_few_results():
+    timeouts, kept = Timeouts(), weakref.WeakSet()
+    for _ in range(500):
+        caller = Caller(1e9, [], is_done=True)
+        timeouts.add(1e9, caller)
+        kept.add(caller)
+    assert len(kept) <= 32
