@@ -159,7 +159,9 @@ async def test_client_records_codecs_once_its_server_is_upgraded(old_environment
         with mock.patch.dict(os.environ, old_environment):
             servers.start()
         await servers.wait_ready(60)
-        async with folkmoot.open(servers.url + "?session_timeout=60") as cluster:
+        async with folkmoot.open(
+            servers.url, config=folkmoot.ClientConfig(session_timeout_s=60)
+        ) as cluster:
             old = cluster.map("old", codec="json")
             await old.set("k", 4)
             assert await cluster.codec_of("old") is None
