@@ -1,5 +1,6 @@
 """Local views: contents, atomicity, limits and faults."""
 
+import asyncio
 import dataclasses
 from collections.abc import Mapping
 from contextlib import suppress
@@ -9,6 +10,7 @@ import attrs
 import pytest
 
 import folkmoot
+from folkmoot.core.client.connections import Connection
 from folkmoot.stored_values import record_codec
 from folkmoot.testing import simulate
 
@@ -17,6 +19,21 @@ from folkmoot.testing import simulate
 async def cluster():
     async with folkmoot.open("memory://") as cluster:
         yield cluster
+
+
+@pytest.fixture
+def separate_frames(monkeypatch):
+    """Deliver each command's events at a different time, as TCP does with large values."""
+    receive, due = Connection.on_frames, {}
+
+    def trickle(connection, link, frames):
+        loop = asyncio.get_running_loop()
+        for frame in frames:
+            due[connection] = max(due.get(connection, 0), loop.time()) + 0.001
+            loop.call_at(due[connection], receive, connection, link, [frame])
+
+    monkeypatch.setattr("folkmoot.core.replica.session_delivery.FRAME_BYTES", 1)
+    monkeypatch.setattr(Connection, "on_frames", trickle)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -223,10 +240,7 @@ def test_view_is_stale_until_it_has_reloaded():
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 9))]
 )
-def test_transactions_are_whole_under_faults(seed, monkeypatch):
-    # Each command's events get their own frame, as with large values.
-    monkeypatch.setattr("folkmoot.core.replica.session_delivery.FRAME_BYTES", 1)
-
+def test_transactions_are_whole_under_faults(seed, separate_frames):
     async def work(sim, offset):
         async with folkmoot.open() as cluster:
             table, seen = cluster.map("m"), []
