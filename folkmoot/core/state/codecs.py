@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from folkmoot.core.codec_record import CODEC_KEY, CodecClaim, CodecMismatch, followed
-from folkmoot.core.state.quotas import stored_bytes
 
 if TYPE_CHECKING:
     from folkmoot.core.state.context import EntryContext
@@ -60,4 +59,7 @@ class CodecRecords:
 
 def _has_values(resource: Resource) -> bool:
     """A machine whose `stored_bytes` counts more than values has `folkmoot_has_values`."""
-    return bool(getattr(resource.machine, "folkmoot_has_values", stored_bytes(resource)))
+    try:
+        return bool(getattr(resource.machine, "folkmoot_has_values", resource.hooks.stored_bytes))
+    except Exception:  # noqa: BLE001 - a user's machine must not stop the server here
+        return True
