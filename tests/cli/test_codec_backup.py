@@ -11,7 +11,7 @@ def test_record_survives_backup_and_restore(tmp_path):
     old, backup, new = (str(tmp_path / name) for name in ("old", "backup", "new"))
     with folkmoot.sync.open(tmp_path / "old") as cluster:
         cluster.map("m", codec="json").set("k", 4)
-    assert app.run(["snapshot", "save", backup, "--data-dir", old]) == 0
+    assert app.run(["snapshot", "save", backup, "--data", old]) == 0
     assert app.run(["snapshot", "restore", backup, "--embedded", "--data-dir", new]) == 0
     with folkmoot.sync.open(tmp_path / "new") as cluster:
         assert cluster.map("m").get("k") == 4
