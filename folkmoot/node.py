@@ -123,9 +123,11 @@ class Node:
                 self.admin_url = await self._tasks.start(self._run_admin, credentials)
             await self._tasks.start(self._run)
             self._shelter.shield = self._is_started = True
-            self.server.replica.admin_url = self.admin_url
+            self.server.replica.report.admin_url = self.admin_url
             if credentials is not None:
-                self.server.replica.certificate_ends_at = lambda: credentials.current().ends_at
+                self.server.replica.report.certificate_ends_at = lambda: (
+                    credentials.current().ends_at
+                )
         except BaseException as error:
             self._shelter.cancel()
             await self._leave(type(error), error, error.__traceback__)

@@ -28,8 +28,8 @@ from folkmoot.core.raft.membership import effective
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
 from folkmoot.core.replica.client_output import ClientOutput
-from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.connection_table import ConnectionTable
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
@@ -509,10 +509,11 @@ def _(it: SortedKeys[Any]) -> None:
 
 @holds(Upkeep)
 def _(it: Upkeep) -> None:
-    if it.look_at == -math.inf:
+    if it._timer.look_at == -math.inf:
         return  # all parts are asked in the next turn anyway
-    due = it._deadline(it._replica.clock(), is_exchanging=False)
-    assert it.due_at <= due + 0.002, f"a part is due at {due}, and none is asked before {it.due_at}"
+    due = it._deadline(it._local.clock())
+    due_at = it._timer.due_at
+    assert due_at <= due + 0.002, f"a part is due at {due}, and none is asked before {due_at}"
 
 
 @holds(Replica)
@@ -520,8 +521,8 @@ def _(it: Replica) -> None:
     assert it.multiplexer.index <= it.raft.commit_index
 
 
-@holds(Clients)
-def _(it: Clients) -> None:
+@holds(ConnectionTable)
+def _(it: ConnectionTable) -> None:
     for session_id, connection in it.by_session.items():
         assert connection.session_id == session_id
         assert connection in it.connections
@@ -538,7 +539,7 @@ def _(it: ClientConnection) -> None:
 
 @holds(ClientOutput)
 def _(it: ClientOutput) -> None:
-    connections = it.replica.clients.connections
+    connections = it._table.connections
     assert it._full_bytes == sum(it._full.values())
     assert it._full.keys() <= connections.keys()
     assert it.ready.keys() <= connections.keys()

@@ -24,7 +24,7 @@ def refusing(is_refused: Callable[[bytes], bool]) -> Iterator[None]:
     def overloaded(gate: CommandGate, connection: Any, body: bytes, now: float) -> None:
         session, first, *_ = commands_header(body)
         is_own = session != 0 and session == connection.session_id
-        if is_own and first == gate._replica.outstanding.expected(session) and is_refused(body):
+        if is_own and first == gate._outstanding.expected(session) and is_refused(body):
             gate._refuse(connection, first, Overloaded.code, "busy")
         else:
             take(gate, connection, body, now)

@@ -77,7 +77,7 @@ async def settled(nodes: list[Node]) -> None:
 
 async def client_at(leader: Node) -> ClientConnection:
     """Wait until the only client has moved to the leader: it begins wherever it is served first."""
-    by_session = leader.server.replica.clients.by_session
+    by_session = leader.server.replica.table.by_session
     with anyio.fail_after(10):
         while not by_session:  # noqa: ASYNC110
             await anyio.sleep(0.01)

@@ -27,8 +27,8 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     UsageError,
 )
+from folkmoot.core.replica.gatekeeper import UNNAMED
 from folkmoot.core.replica.session_listing import OWNERS_MAX
-from folkmoot.core.replica.status import UNNAMED
 from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server

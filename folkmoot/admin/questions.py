@@ -70,7 +70,7 @@ class Conversation:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._clients.closed(self._connection)
+        self._clients.table.closed(self._connection)
 
     @property
     def identity(self) -> str:
@@ -120,7 +120,7 @@ class Conversation:
     async def _exchange(self, frame: bytes, *wanted: int) -> list[Any]:
         link, frames, self._hello = self._link, self._hello + frame, b""
         link.answer, link.ended, link.wanted = None, anyio.Event(), (*_ANSWERS, *wanted)
-        if self._connection in self._clients.connections:
+        if self._connection in self._clients.table.connections:
             self._clients.backlog.add(self._connection, FrameReader(_FRAME_BYTES_MAX).feed(frames))
             self.server.wakeup.set()
             with anyio.move_on_after(self._timeout_s):

@@ -69,7 +69,7 @@ class Host:
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Call `take_over` before starting the node."""
         layout, replica = self._layout, self._node.server.replica
-        replica.connections_max = min(replica.connections_max, room_for_links())
+        replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
         with sockets.listening(layout.socket) as data, sockets.listening(layout.control) as control:
             async with self._links, anyio.create_task_group() as tasks:

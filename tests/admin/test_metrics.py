@@ -13,7 +13,6 @@ import yaml  # noqa: TID251 - the files of Prometheus
 
 import folkmoot
 from folkmoot.admin.metrics import families, render
-from folkmoot.core.replica.status import metrics
 
 pytestmark = pytest.mark.anyio
 
@@ -54,7 +53,7 @@ def anyio_backend() -> str:
 @pytest.fixture
 async def found() -> dict[str, Any]:
     async with folkmoot.Node() as node:
-        return metrics(node.server.replica, 0)
+        return node.server.replica.report.metrics(0)
 
 
 async def test_the_tables_in_the_docs(found: dict[str, Any], rewrite: bool) -> None:

@@ -179,7 +179,9 @@ async def test_nor_the_names_of_what_differs(
     with Conversation(node.server, Caller(LOCAL), 30) as talk:
         with monkeypatch.context() as as_administrator:
             told = [{"name": "wages", "members": [2], "index": 5}]
-            as_administrator.setattr("folkmoot.core.replica.status._differing", lambda *_: told)
+            as_administrator.setattr(
+                "folkmoot.core.replica.state_comparison._named", lambda *_: told
+            )
             assert "wages" in str(await members.look(talk))
         assert "wages" not in str(await members.look(talk))
 

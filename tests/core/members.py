@@ -218,7 +218,7 @@ class OneMember:
             peers=self,
             clock=lambda: self.world.now,
         )
-        self.replica.trace = self.trace.append
+        self.replica.local.trace = self.trace.append
         self.is_up = True
         self.greet()
 
@@ -264,7 +264,7 @@ class OneMember:
     def turn(self) -> None:
         now, replica = self.world.now, self.replica
         if self.desk.take_done():
-            replica.upkeep.look()
+            replica.timer.look()
         inbox, self.inbox = self.inbox, []
         for one in inbox:
             try:

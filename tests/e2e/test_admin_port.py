@@ -50,8 +50,8 @@ async def test_the_paths(node: folkmoot.Node) -> None:
     assert await say(url, "HEAD /health/live") == (200, "")
     assert "\nfolkmoot_is_leader 1.0\n" in (await say(url, "GET /metrics"))[1]
     assert json.loads((await say(url, "GET /status.json"))[1])["role"] == "leader"
-    assert not node.server.replica.clients.connections
-    node.server.replica.drain(is_drained=True)
+    assert not node.server.replica.table.connections
+    node.server.replica.member_requests.set_drained(is_drained=True)
     assert await say(url, "GET /health/ready") == (503, "this server is drained\n")
     await node.stop()
 

@@ -94,7 +94,9 @@ def remove(nodes: list[Node], node_id: int) -> bool:
     for replica in (node.server.replica for node in nodes):
         with suppress(FolkmootError):
             index = replica.raft.configuration.index
-            change = replica.member_changes.remove(replica.clock(), node_id, index, is_forced=False)
+            change = replica.member_changes.remove(
+                replica.local.clock(), node_id, index, is_forced=False
+            )
             return change is not None
     return False
 
@@ -136,7 +138,7 @@ async def test_a_client_beside_a_reader_does_everything_there(machines: Machines
     assert await counter.add(1) == 1
     assert await counter.get() == 1
     assert await counter.get(consistency="sequential") == 1
-    assert [len(one.server.replica.clients.by_session) for one in (first, reader)] == [0, 1]
+    assert [len(one.server.replica.table.by_session) for one in (first, reader)] == [0, 1]
     assert voters(first) == [1]
 
 

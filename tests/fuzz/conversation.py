@@ -286,7 +286,7 @@ def _check_server(member: OneMember) -> None:
     replica = member.replica
     waiting = replica.outstanding.size_bytes
     assert waiting <= LIMITS.pending_bytes_max, f"{waiting} bytes of commands wait"
-    for connection in replica.clients.connections:
+    for connection in replica.table.connections:
         reads = connection.reads_waiting
         assert 0 <= reads <= LIMITS.pending_reads_per_client, f"{reads} reads of a client wait"
         unsent = connection.link.unsent_bytes

@@ -13,8 +13,8 @@ from unittest import mock
 import attrs
 
 from folkmoot.core.errors import BadCommand, ConfigError
-from folkmoot.core.replica.clients import Clients
-from folkmoot.core.replica.status import ADMIN_OPERATIONS
+from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS
+from folkmoot.core.replica.client_sessions import ClientSessions
 from folkmoot.core.state import deadlines
 from folkmoot.core.state.apply_results import Opened
 from folkmoot.core.state.resource_types import ResourceTypes
@@ -53,14 +53,14 @@ def questions_of_operators_not_checked(self: Operation, args: list[Any]) -> None
         _check(self, args)
 
 
-_session_opened = Clients.session_opened
+_session_opened = ClientSessions.session_opened
 
 
-@plants(Clients, "session_opened")
-def opened_session_taken_to_live(self: Clients, opened: Opened) -> None:
+@plants(ClientSessions, "session_opened")
+def opened_session_taken_to_live(self: ClientSessions, opened: Opened) -> None:
     """A session that is opened again may have ended in the same batch."""
     if opened.refused is None and opened.secret_hash in self._opening:
-        assert self.replica.multiplexer.sessions.get(opened.session_id) is not None
+        assert self._local.multiplexer.sessions.get(opened.session_id) is not None
     _session_opened(self, opened)
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from unittest import mock
 
 from folkmoot.core.raft.leader import LeaderState
-from folkmoot.core.replica.upkeep import Upkeep
+from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.install import InstallState, SnapshotInstall
 from folkmoot.core.snapshot.jobs import Job, Sweep
@@ -231,13 +231,13 @@ def _no_other_snapshot(self: CompactionPolicy, now: float) -> None:
     """Else a new snapshot begins the transfer anew, and the bug only costs time."""
 
 
-_go_over = Upkeep._go_over
+_go_over = StorageMaintenance._go_over
 
 
-@plants(Upkeep, "_go_over")
-def files_of_the_old_snapshot_stay(self: Upkeep, state: Multiplexer) -> None:
+@plants(StorageMaintenance, "_go_over")
+def files_of_the_old_snapshot_stay(self: StorageMaintenance, state: Multiplexer) -> None:
     """They lie there beside the new ones until the next compaction."""
-    storage = self._replica.storage
+    storage = self._storage
     post = storage.post
 
     def post_others(job: Job, then: Any) -> None:

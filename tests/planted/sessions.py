@@ -10,7 +10,7 @@ import attrs
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group
 from folkmoot.core.errors import SessionExpired
-from folkmoot.core.replica.clients import Clients
+from folkmoot.core.replica.client_sessions import ClientSessions
 from folkmoot.core.replica.session_delivery import SessionDelivery
 from folkmoot.core.session import traffic
 from folkmoot.core.session.addresses import Addresses
@@ -222,25 +222,25 @@ def events_delivered_again(
     return 0, 0
 
 
-_resume = Clients.resume
+_resume = ClientSessions.resume
 
 
-@plants(Clients, "resume", part_of="events_delivered_again")
+@plants(ClientSessions, "resume", part_of="events_delivered_again")
 def _all_events_sent_again(
-    self: Clients, connection: Any, resume: tuple[int, bytes, int, int]
+    self: ClientSessions, connection: Any, resume: tuple[int, bytes, int, int]
 ) -> None:
-    session = self.replica.multiplexer.sessions.get(resume[0])
+    session = self._local.multiplexer.sessions.get(resume[0])
     acknowledged = 0 if session is None else session.events.acked
     _resume(self, connection, (resume[0], resume[1], acknowledged, resume[3]))
 
 
-@plants(Clients, "resume")
+@plants(ClientSessions, "resume")
 def missed_events_not_sent_again(
-    self: Clients, connection: Any, resume: tuple[int, bytes, int, int]
+    self: ClientSessions, connection: Any, resume: tuple[int, bytes, int, int]
 ) -> None:
     """What a resumed session has missed stays missed."""
     _resume(self, connection, resume)
-    session = self.replica.multiplexer.sessions.get(resume[0])
+    session = self._local.multiplexer.sessions.get(resume[0])
     if session is not None and connection.delivery is not None:
         connection.delivery.event_index = session.events.last
 

@@ -13,7 +13,7 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, LimitExceeded
-from folkmoot.core.replica.status import ADMIN_OPERATIONS
+from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.signature import Count, Key, Operation, Rule, _Elements, rule_of

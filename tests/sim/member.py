@@ -250,7 +250,7 @@ class Member:
             peers=self,
             clock=self.local_now,
         )
-        self.replica.trace = self._on_trace
+        self.replica.local.trace = self._on_trace
         self.replica.free_memory = lambda: self.free_memory
 
     def _begin_to_run(self) -> None:
@@ -441,7 +441,7 @@ class Member:
         server = ClientConnection(link, self.replica.clients.answers.unflushed)
         server.identity = connection.client.identity
         if self._stop_by is not None:
-            self.replica.clients.refuse(server, Overloaded("this server is stopping"))
+            self.replica.table.refuse(server, Overloaded("this server is stopping"))
         else:
             self.replica.add_connection(server)
         life = self.life
@@ -449,7 +449,7 @@ class Member:
         def on_room() -> None:
             if self.is_up and self.life == life:
                 self.world.trace.count("links with room again")
-                self.replica.clients.has_room(server)
+                self.replica.clients.answers.has_room(server)
                 self.wake()
 
         link.on_room = on_room
@@ -552,7 +552,7 @@ class Member:
             number, self._durable = self._durable, None
             replica.durable(number, now)
         if self.disk.housekeeping.take_done():
-            replica.upkeep.look()
+            replica.timer.look()
         ups, self._ups = self._ups, []
         for node_id, told in ups:
             if told is None:

@@ -1,33 +1,29 @@
-"""Output to a server's clients: answers, events and reads, connection by connection.
+"""Sends answers, events and read results to clients at the end of each turn.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`, at the end of each turn.
+Pure: no I/O, no clock, no randomness.
 
-A connection is READY when it may have something to tell and room for it. In a turn each ready
-connection is told up to PULL_BYTES, with one write, until all together have been told TURN_BYTES:
-the others, and those that have more, go on in the next turn. It ends after TURN_S, too, where reads
-take long. So a turn is short, whatever clients ask for, and heartbeats leave in time.
+A connection is ready when it may have output and its link has room. Each ready connection gets up
+to PULL_BYTES in one write, until the turn reaches TURN_BYTES or TURN_S. This keeps turns short, so
+that heartbeats leave on time. A connection with more output goes to the back of the queue, or
+waits until its link has room again.
 
-    ready --> told, nothing left --> (news) --> ready
-          --> told, more to tell --> ready, behind the others
-          --> told, the link is full --> (room again) --> ready
-
-What one client's connection may hold unsent is bounded by that. All of them together are bounded by
-`limits.unsent_bytes_max`: beyond it the connection that has been full for the longest is closed.
+When all links together buffer more than `limits.unsent_bytes_max`, the connection that has been
+full the longest is closed.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.read_queue import Query
-from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.connection_table import ConnectionTable
+from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.read_queue import PendingRead, Query, ReadQueue
+from folkmoot.core.replica.storage_full import Reserves
+from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 
 PULL_BYTES = 512 << 10
 """One connection is told about so much in one turn."""
@@ -55,8 +51,24 @@ class ClientOutput:
       first.
     """
 
-    def __init__(self, replica: Replica) -> None:
-        self.replica = replica
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        reads: ReadQueue,
+        gatekeeper: Gatekeeper,
+        reserves: Reserves,
+        timings: Timings,
+        on_current: Callable[[PendingRead], None],
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._reads = reads
+        self._gatekeeper = gatekeeper
+        self._reserves = reserves
+        self._timings = timings
+        self._on_current = on_current
+        """Continues a resume or an admin request that waited for this server to catch up."""
         self.unflushed: list[ClientConnection] = []
         self.ready: dict[ClientConnection, None] = {}
         """Those that may have something to tell, and room for it."""
@@ -71,7 +83,7 @@ class ClientOutput:
     @property
     def is_behind(self) -> bool:
         """Whether there is more to tell than one turn takes."""
-        reads = self.replica.reads
+        reads = self._reads
         are_reads_left = self._are_reads_left and reads.count > 0 and reads.are_near
         return bool(self.ready or self.unflushed or are_reads_left)
 
@@ -81,8 +93,9 @@ class ClientOutput:
 
     def has_room(self, connection: ClientConnection) -> None:
         """A link that was full has room again."""
-        self._full_bytes -= self._full.pop(connection, 0)
-        self.ready[connection] = None
+        if connection in self._table.connections:
+            self._full_bytes -= self._full.pop(connection, 0)
+            self.ready[connection] = None
 
     def forget(self, connection: ClientConnection) -> None:
         """A connection is gone."""
@@ -91,7 +104,7 @@ class ClientOutput:
 
     def turn(self) -> None:
         """Tell what there is room for, with one write per connection."""
-        reads = self.replica.reads
+        reads = self._reads
         if reads.count and reads.are_near:
             self._take_due_reads()
         unfinished: list[ClientConnection] = []
@@ -104,7 +117,7 @@ class ClientOutput:
                 left_bytes -= self._tell(connection, unfinished)
         self.flush()
         for connection in unfinished:
-            if not connection.link.is_full and connection in self.replica.clients.connections:
+            if not connection.link.is_full and connection in self._table.connections:
                 self.ready[connection] = None
 
     def _tell(self, connection: ClientConnection, unfinished: list[ClientConnection]) -> int:
@@ -130,28 +143,28 @@ class ClientOutput:
         """Make the next frame for a client's reads, in turns: a small one, which may ask whether
         this server serves at all, does not wait until a large one is answered.
         """
-        multiplexer = self.replica.multiplexer
+        multiplexer = self._local.multiplexer
         read = connection.due_reads[0]
         query: Query = multiplexer.query
         if connection.identity:
-            query = partial(self.replica.gatekeeper.query, connection)
-        timings, began = self.replica.timings, self.replica.clock()
+            query = partial(self._gatekeeper.query, connection)
+        timings, began = self._timings, self._local.clock()
         frame = read.next_frame(query, multiplexer.index, self._look_at_clock)
-        now = self.replica.clock()
+        now = self._local.clock()
         if now - began >= DELAY_MIN_S:
             timings.delayed(Delay.ANSWERING, began, now)
         connection.due_reads.popleft()
         if read.left:
             connection.due_reads.append(read)
         else:
-            self.replica.reads.done(read)
+            self._reads.done(read)
             if now - read.arrived_at >= timings.slow_s:
                 timings.was_slow("read", read.session_id, read.arrived_at, now)
         return frame
 
     def _look_at_clock(self) -> bool:
         """Say whether it is time to end the turn, which begins with the first look."""
-        now = self.replica.clock()
+        now = self._local.clock()
         if not self._ends_at:
             self._ends_at = now + TURN_S
         self._is_late = now >= self._ends_at
@@ -159,25 +172,20 @@ class ClientOutput:
 
     def _take_due_reads(self) -> None:
         """Let the reads whose moment has come wait for their connections only."""
-        replica = self.replica
-        multiplexer, reads = replica.multiplexer, replica.reads
+        multiplexer, reads = self._local.multiplexer, self._reads
         if reads.leased:
             reads.leases_looked_at(
-                multiplexer.index, is_valid=replica.raft.lease_valid(replica.clock())
+                multiplexer.index, is_valid=self._local.raft.lease_valid(self._local.clock())
             )
         due = reads.due(multiplexer.index, RESUMED_MAX)
         self._are_reads_left = len(due) == RESUMED_MAX
         for read in due:
-            if read.connection not in replica.clients.connections:
+            if read.connection not in self._table.connections:
                 continue  # its client has left
-            replica.gatekeeper.is_current = True  # until then all reads were linearizable
-            if read.is_question:
+            self._gatekeeper.is_current = True  # until then all reads were linearizable
+            if read.is_question or read.resume is not None:
                 reads.done(read)
-                frames = [(int(FrameType.ADMIN), 0, read.body)]
-                replica.clients.frames(read.connection, frames, replica.clock())
-            elif read.resume is not None:
-                reads.done(read)
-                replica.clients.resume(read.connection, read.resume)
+                self._on_current(read)
             else:
                 read.connection.due_reads.append(read)
                 self.ready[read.connection] = None
@@ -190,10 +198,10 @@ class ClientOutput:
         for connection in unflushed:
             connection.flush()
             done += 1
-            if connection.link.is_full and connection in self.replica.clients.connections:
+            if connection.link.is_full and connection in self._table.connections:
                 self._note_full(connection)  # else it was closed in this turn
             if done % _LOOK_WRITES == 0:
-                now = self.replica.clock()
+                now = self._local.clock()
                 ends_at = ends_at or now + TURN_S
                 if now >= ends_at:
                     break
@@ -204,7 +212,7 @@ class ClientOutput:
         unsent_bytes = connection.link.unsent_bytes
         self._full_bytes += unsent_bytes - self._full.get(connection, 0)
         self._full[connection] = unsent_bytes
-        limit, memory = self.replica.config.limits.unsent_bytes_max, self.replica.reserves.memory
+        limit, memory = self._local.config.limits.unsent_bytes_max, self._reserves.memory
         if memory.shortage is not None:  # what is left of it is for others
             limit = min(limit, memory.reserve_bytes // _OF_RESERVE)
         while self._full_bytes > limit:
@@ -212,4 +220,4 @@ class ClientOutput:
             why = f"{self._full_bytes} bytes wait for clients, the limit is {limit}"
             error = Overloaded(f"{why}: this one has not read for the longest")
             slowest.link.abort(str(error))  # to flush it first would keep what it holds
-            self.replica.clients.closed(slowest)
+            self._table.closed(slowest)

@@ -1,29 +1,30 @@
-"""Clients in turns: frames that have arrived and that the server has not come to yet.
+"""Fair scheduling of client frames, with backpressure.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`.
+Pure: no I/O, no clock, no randomness.
 
-In one turn of the server's loop each client gets a SHARE of the work, and all clients together get
-TURN. What is left waits here, and its client's link is not read meanwhile: what the client sends
-stays in its socket, until TCP slows it down. So the server keeps no more of a client than one
-receive has brought, whatever it sends; and who had to wait comes first in the next turn.
+In one turn each client gets at most SHARE units of work, and all clients together at most TURN.
+The remaining frames wait here, and go first in the next turn. Their link is paused meanwhile, so
+the server buffers at most one receive per client and TCP slows the sender down.
 
     turn 1    A's frames: |share|share|share|      B's: |one|        A, B
     turn 2                      |share|share|      C's: |one|        A, C      A is not read
     turn 3                            |share|                        A         A is read again
 
-COMMANDS also wait while so many of their client are under way that the others would stand behind
-them in the log (see `OutstandingCommands.is_full`).
+COMMANDS frames also wait while their session has so much in flight that it would delay other
+sessions (see `OutstandingCommands.is_full`).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+
+import attrs
 
 from folkmoot.core.client_frames import FrameType
 from folkmoot.core.replica.connection import ClientConnection
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.clients import Clients
+from folkmoot.core.replica.connection_table import ConnectionTable
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 
 SHARE = 1024
 """Work of one client in one turn; its first frame is taken however much it is. One unit is a frame,
@@ -39,7 +40,20 @@ shorter turns did harm: what each costs besides kept thousands from being served
 _LOOK_CLIENTS = 64
 """The clock is looked at after so many clients."""
 
+GREETING_WORK = 10
+"""What a connection that begins, and one that resumes a session, counts for. When a server has died
+thousands come to another at once, and members must be heard meanwhile: they elect a leader.
+"""
+
 Frame = tuple[int, int, bytes]
+Dispatch = Callable[[ClientConnection, list[Frame], float], None]
+
+
+@attrs.define
+class WorkMeter:
+    """The work done for clients in this turn. Each frame handler adds its cost."""
+
+    work: int = 0
 
 
 class Backlog:
@@ -49,10 +63,17 @@ class Backlog:
     - The links of those that are left waiting after a turn, and only those, are paused.
     """
 
-    def __init__(self, clients: Clients) -> None:
-        self.work = 0
-        """What has been done in this turn. Who handles a frame adds its operations."""
-        self._clients = clients
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        outstanding: OutstandingCommands,
+        meter: WorkMeter,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._outstanding = outstanding
+        self.meter = meter
         self.waiting: dict[ClientConnection, list[Frame]] = {}
         """Longest waiting first."""
         self._ended: set[ClientConnection] = set()
@@ -64,7 +85,7 @@ class Backlog:
         waiting = self.waiting.get(connection)
         if waiting is not None:
             waiting.extend(frames)
-        elif connection in self._clients.connections:
+        elif connection in self._table.connections:
             self.waiting[connection] = frames
 
     def end(self, connection: ClientConnection) -> None:
@@ -78,21 +99,21 @@ class Backlog:
         self._ended.discard(connection)
         self._paused.discard(connection)
 
-    def turn(self, now: float) -> None:
+    def turn(self, now: float, dispatch: Dispatch) -> None:
         """Give each client its share, as far as the turn's work goes."""
-        self.work = 0
-        ends_at, clock = now + TURN_S, self._clients.replica.clock
+        self.meter.work = 0
+        ends_at, clock = now + TURN_S, self._local.clock
         for count, connection in enumerate(list(self.waiting), 1):
-            if self.work >= TURN or (count % _LOOK_CLIENTS == 0 and clock() >= ends_at):
+            if self.meter.work >= TURN or (count % _LOOK_CLIENTS == 0 and clock() >= ends_at):
                 break
             frames = self.waiting.pop(connection, None)
             if frames is None:
                 continue  # another client's frame has closed it
-            taken = self._take_share(connection, frames, now)
+            taken = self._take_share(connection, frames, now, dispatch)
             if connection in self._ended:
-                self.work += 1
-                self._clients.closed(connection)
-            elif taken < len(frames) and connection in self._clients.connections:
+                self.meter.work += 1
+                self._table.closed(connection)
+            elif taken < len(frames) and connection in self._table.connections:
                 self.waiting[connection] = frames[taken:]
             elif connection in self._paused:
                 self._paused.discard(connection)
@@ -110,24 +131,28 @@ class Backlog:
             for connection, frames in self.waiting.items()
         )
 
-    def _take_share(self, connection: ClientConnection, frames: list[Frame], now: float) -> int:
+    def _take_share(
+        self, connection: ClientConnection, frames: list[Frame], now: float, dispatch: Dispatch
+    ) -> int:
         """Handle a client's next frames; return how many."""
-        clients, end = self._clients, self.work + SHARE
-        outstanding = clients.replica.outstanding
+        end = self.meter.work + SHARE
+        outstanding = self._outstanding
         taken = 0
         for frame in frames:
-            if self.work >= end or (outstanding.size_bytes and self._must_wait(connection, frame)):
+            if self.meter.work >= end or (
+                outstanding.size_bytes and self._must_wait(connection, frame)
+            ):
                 break
             taken += 1
-            self.work += 1 + (len(frame[2]) >> 10)
-            clients.frames(connection, [frame], now)
-            if taken < len(frames) and connection not in clients.connections:
+            self.meter.work += 1 + (len(frame[2]) >> 10)
+            dispatch(connection, [frame], now)
+            if taken < len(frames) and connection not in self._table.connections:
                 break
         return taken
 
     def _must_wait(self, connection: ClientConnection, frame: Frame) -> bool:
         """Whether these are commands that others would stand behind. Nothing is behind the last."""
-        outstanding = self._clients.replica.outstanding
+        outstanding = self._outstanding
         if frame[0] != FrameType.COMMANDS or not outstanding.size_bytes:
             return False
         if connection in self._ended:

@@ -18,6 +18,7 @@ from typing import Protocol
 import attrs
 
 from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica.read_queue import PendingRead
 from folkmoot.core.replica.session_delivery import SessionDelivery
 
@@ -105,6 +106,21 @@ class ClientConnection:
     def has_session(self) -> bool:
         """Whether the client has a session here, as far as it knows."""
         return bool(self.session_id or self.ending or self.opening or self.is_resuming)
+
+    def is_for(self, session_id: int, frame: FrameType) -> bool:
+        """Whether a frame is for the session that this connection has.
+
+        False where it is for the one before, whose end the client has not heard of yet. Raises
+        RemoteProtocolError for any other.
+        """
+        if session_id and session_id == self.session_id:
+            return True
+        if session_id and session_id == self.ended_session:
+            return False
+        raise RemoteProtocolError(
+            f"{frame.name} for session {session_id}; "
+            f"this connection has session {self.session_id or 'none'}"
+        )
 
     def send(self, frame_type: FrameType, *fields: object) -> None:
         """Queue one frame for the end of the turn."""

@@ -1,23 +1,20 @@
-"""What one server does about access: who a connection is, and what it may ask here.
+"""Authentication, authorization and rate quotas on one server.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/clients.py`. The policy is replicated
-(core/state/policy.py), and the last word on a command is said when it is applied. Here are the
-parts that are each server's own: tokens, the rate of operations, questions of operators, and
-keeping denied commands out of the log.
+Pure: no I/O, no clock, no randomness.
 
-A SERVER THAT HAS JUST STARTED has the rules of its last snapshot, or none:
+The policy is replicated (core/state/policy.py), and a command is finally authorized when it is
+applied. This module does the local part: it validates tokens, limits rates, authorizes admin
+requests and keeps denied commands out of the log.
 
-    1. a snapshot is made; then the rules are switched on; the server is started again
-    2. it has not applied its log yet, and a client without any rights asks it for a backup
-
-So it answers nothing that needs a right before it has once been known to be up to date.
+After a restart, a server knows only the rules in its last snapshot, which may allow too much. So
+it answers no request that needs a right until it has caught up with the log once.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from folkmoot.core.audit import DENIED, Audited
 from folkmoot.core.batch import Group
@@ -31,18 +28,19 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.replica.admission import marked
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.status import UNNAMED
+from folkmoot.core.replica.connection_table import ConnectionTable
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.routing import Counts
 from folkmoot.core.state.authorizer import denied
 from folkmoot.core.state.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
 from folkmoot.core.state.policy_commands import token_id
 from folkmoot.core.state.resource_directory import REFUSALS
 from folkmoot.core.state.sessions import hash_secret
 
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
-
 METRICS = "folkmoot/metrics"
 """The name on which "read" lets a client see the metrics."""
+UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
+"""What takes the place of the parts of a status that name resources."""
 _OF_SERVERS = ("status", "history", "join")
 """All that a server's certificate may ask at the address for clients."""
 _CERTIFICATE = 8
@@ -68,13 +66,15 @@ class Gatekeeper:
     - A connection that has said hello with a token is closed when that is revoked or ends.
     """
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, local: LocalMember, table: ConnectionTable, counts: Counts) -> None:
+        self._local = local
+        self._table = table
+        self._counts = counts
         self.record: Callable[[Audited], None] | None = None
         """Takes what belongs into the audit trail; None: there is none."""
         self.is_current = False
         """Whether this server has had all committed entries applied, at some time since its start.
         """
-        self._replica = replica
         self._full_at: dict[str, float] = {}
         """By identity: when it will have a whole second's worth of operations to spend again."""
         self._excess_full_at: dict[str, float] = {}
@@ -86,7 +86,7 @@ class Gatekeeper:
     @property
     def policy(self) -> Policy:
         """What this server has applied of it."""
-        return self._replica.multiplexer.sessions.policy
+        return self._local.multiplexer.sessions.policy
 
     def must_catch_up(self, connection: ClientConnection) -> bool:
         """Whether what a connection asks must wait until this server is known to be up to date."""
@@ -95,7 +95,7 @@ class Gatekeeper:
     def audit(self, event: str, connection: ClientConnection, /, **details: object) -> None:
         """Note what a connection has done, or was refused."""
         if event == DENIED:
-            self._replica.counts.access_denied += 1
+            self._counts.access_denied += 1
         if self.record is not None:
             details = {"origin": connection.origin, "session": connection.session_id, **details}
             self.record(Audited(event, connection.identity, details))
@@ -128,7 +128,7 @@ class Gatekeeper:
 
     def review(self) -> None:
         """Close the connections that are shut out, or whose tokens were revoked or have ended."""
-        policy, clients = self.policy, self._replica.clients
+        policy, clients = self.policy, self._table
         now_s = self._unix_s()
         if policy is self._reviewed and now_s < self._review_at:
             return
@@ -146,14 +146,14 @@ class Gatekeeper:
 
     def _refusal(self, why: str) -> FolkmootError:
         """Refuse a connection. A server that may not know the newest policy lets it try again."""
-        raft, index = self._replica.raft, self._replica.multiplexer.index
+        raft, index = self._local.raft, self._local.multiplexer.index
         known = raft.commit_index if raft.is_leader_ready else raft.last_index
         if raft.leader is not None and index >= known:
             return PermissionDenied(why)
         return Unavailable(f"as far as this server knows, {why}")
 
     def _unix_s(self) -> float:
-        return self._replica.raft.state.unix_ms() / 1000
+        return self._local.raft.state.unix_ms() / 1000
 
     # commands and reads
 
@@ -168,7 +168,7 @@ class Gatekeeper:
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
         """Return a client's frame with markers in the place of commands that it may not give."""
-        directory, identity = self._replica.multiplexer.directory, connection.identity
+        directory, identity = self._local.multiplexer.directory, connection.identity
         operations = group.decoded
         markers: dict[int, list[object]] = {}
         too_fast = self.spend(connection, len(operations), now)
@@ -192,7 +192,7 @@ class Gatekeeper:
 
     def audit_commands(self, connection: ClientConnection, group: Group) -> None:
         """Note those commands of a frame that act on what others hold."""
-        directory = self._replica.multiplexer.directory
+        directory = self._local.multiplexer.directory
         for operation in group.decoded:
             if operation[1] not in directory.types.operating:
                 continue
@@ -216,14 +216,14 @@ class Gatekeeper:
     def query(self, connection: ClientConnection, session: int, operation: list[Any]) -> object:
         """Answer a read as `Multiplexer.query` does, with the rights of a connection."""
         try:
-            return self._replica.multiplexer.query(session, operation, connection.identity)
+            return self._local.multiplexer.query(session, operation, connection.identity)
         except PermissionDenied as error:
             self._audit_denial(connection, operation[1], error)
             raise
 
     def _frees(self, operation: list[Any]) -> bool:
         """Whether a command gives something back, which no rate keeps it from."""
-        return self._replica.multiplexer.directory.is_freeing(operation, may_come=True)
+        return self._local.multiplexer.directory.is_freeing(operation, may_come=True)
 
     def _audit_denial(
         self, connection: ClientConnection, name: str, error: PermissionDenied
@@ -256,7 +256,7 @@ class Gatekeeper:
 
     def censored(self, connection: ClientConnection, status: dict[str, Any]) -> dict[str, Any]:
         """Return a status without what it says of other clients' resources and sessions."""
-        identity, state = connection.identity, self._replica.multiplexer
+        identity, state = connection.identity, self._local.multiplexer
         is_admin = self.policy.allows(identity, "admin") and not identity.startswith(NODE)
         if is_admin:
             return {**status, **UNNAMED} if self.must_catch_up(connection) else status

@@ -1,47 +1,41 @@
-"""The greeting of members: who may speak to this server as a member, and to whom it speaks.
+"""The handshake between members, and the addresses that they announce in it.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py` and by those who keep the
-links (core/server/peer.py, core/server/incoming_links.py).
+Pure: no I/O, no clock, no randomness.
 
-Each member makes a link to every other one, on which it speaks. It begins with HELLO, answered by
-WELCOME or REFUSED, and nothing else passes before both sides know of one another that
+Each member opens a link to every other member and sends HELLO. The answer is WELCOME or REFUSED.
+No other frame passes until each side has verified that the other:
 
-- they are FOUNDED, and of the same cluster (core/replica/founding.py; until then they greet each
-  other again whenever one of them has news);
-- it is the member that was meant, with the data directory that the cluster knows;
-- under TLS, it has the certificate that the cluster knows for that member (`check_certificate`);
-- it runs once (core/replica/speakers.py);
-- it was not removed. A server that lags does not know those that came after its last entry, and
-  one of them may be the leader that is to bring it up to date. As no id is given twice, it can tell
-  them from those that have left: their ids are higher than any that it has seen.
-
-What comes of it for this server is known to core/replica/standing.py.
+- belongs to the same founded cluster (during founding, they repeat the handshake on each change);
+- is the intended member, with its registered data directory and, under TLS, certificate;
+- runs in only one process (core/replica/speakers.py);
+- has not been removed. A lagging server may not know a newer member, which may be the leader.
+  IDs are never reused, so an ID above all known ones identifies a new member.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.config import replicated_limits
-from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
+from folkmoot.core.errors import ConfigError, NotAMember, NotLeader, RemoteProtocolError
 from folkmoot.core.identity import NO_CLUSTER
+from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.founding import Introduction
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import INFO
 from folkmoot.core.replica.speakers import Speakers
+from folkmoot.core.replica.standing import Standing
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 from folkmoot.transport.frame import encode_frame
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
 
 _Members = Mapping[NodeId, MemberInfo]
 
@@ -63,11 +57,11 @@ class Met:
 class Greeting:
     """What this server says of itself, and what the others have said."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._standing = replica.standing
+    def __init__(self, local: LocalMember, standing: Standing) -> None:
+        self._local = local
+        self._standing = standing
         identity = self._standing.identity
-        config, own = replica.config, replica.config.member()
+        config, own = self._local.config, self._local.config.member()
         self.own = MemberInfo(
             own.peer_address,
             own.client_address,
@@ -87,8 +81,8 @@ class Greeting:
 
     def present(self, certificate: str) -> None:
         """Say whose certificate this server has. Raises ConfigError if it is not this member's."""
-        node_id = self._replica.node_id
-        known = self._replica.raft.configuration.certificate_of(node_id)
+        node_id = self._local.node_id
+        known = self._local.raft.configuration.certificate_of(node_id)
         if known not in ("", certificate):
             raise ConfigError(
                 f"tls.directory has the certificate of {certificate}, but member {node_id} is "
@@ -104,11 +98,11 @@ class Greeting:
 
     def welcome(self) -> bytes:
         """Return the answer to HELLO, with what this server can do."""
-        own, replica = self._standing.identity, self._replica
-        told = self._introduction() | replica.multiplexer.directory.machines()
-        told["limits"] = replicated_limits(replica.config.limits)
+        own = self._standing.identity
+        told = self._introduction() | self._local.multiplexer.directory.machines()
+        told["limits"] = replicated_limits(self._local.config.limits)
         who = PROTOCOL_VERSION, own.cluster_id, own.node_id
-        return encode(FrameType.WELCOME, *who, *replica.leader_fields(), told)
+        return encode(FrameType.WELCOME, *who, *self.leader_fields(), told)
 
     def _introduction(self) -> dict[str, Any]:
         said = Introduction.of(self._standing.identity)
@@ -117,8 +111,8 @@ class Greeting:
             "is_founded": said.is_founded,
             "beginning": said.beginning,
             **({"machines": said.machines} if said.machines else {}),
-            "started_at": self._replica.started_at,
-            "election_timeout_ms": int(1000 * self._replica.config.raft.election_timeout_s),
+            "started_at": self._local.started_at,
+            "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
         }
 
     # -- what is heard -------------------------------------------------------------------------
@@ -175,7 +169,7 @@ class Greeting:
         self._check_sender(node_id, cluster_id, told, identity)
         met = self._meet(node_id, cluster_id, told)
         if met.is_up:  # until then `Founding` says what differs, and has to keep the link for it
-            check_peer_limits(met.node_id, self._replica.config.limits, told.get("limits", {}))
+            check_peer_limits(met.node_id, self._local.config.limits, told.get("limits", {}))
         return self._noted(met)
 
     def _check_sender(
@@ -188,10 +182,10 @@ class Greeting:
         if info.certificate != identity:
             raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
         if cluster_id != self._standing.cluster_id:
-            if self._replica.raft.committed_configuration.is_retired(identity):
+            if self._local.raft.committed_configuration.is_retired(identity):
                 raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
             return  # the two do not come to speak, and `_meet` says why
-        if self._replica.raft.committed_configuration.has_left(theirs.node_id):
+        if self._local.raft.committed_configuration.has_left(theirs.node_id):
             raise NotAMember(f"member {node_id} has been removed from this cluster")
         self.check_certificate(theirs.node_id, identity)
 
@@ -201,7 +195,7 @@ class Greeting:
         Where no certificate is known for a member, any but a retired one will do: the cluster has
         just begun or turned to TLS, and its leader is about to write them down.
         """
-        raft, own = self._replica.raft, self._replica.node_id
+        raft, own = self._local.raft, self._local.node_id
         present = raft.configuration
         if identity is None or own > present.last_id:  # a newcomer knows only who was there once
             return
@@ -215,10 +209,10 @@ class Greeting:
             raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
         # Who has a leader learns of new members from it. A lone voter: see `Standing.outgrown`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
-        if is_unknown and raft.is_led(self._replica.clock()) and not present.is_alone(own):
+        if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
         # Only a lone voter goes by the rules: others may have old ones, and refuse their leader.
-        is_shut_out = self._replica.gatekeeper.policy.shuts_out(identity)
+        is_shut_out = self._local.multiplexer.sessions.policy.shuts_out(identity)
         if is_unknown and is_shut_out and present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: a rule denies it everything")
 
@@ -227,7 +221,7 @@ class Greeting:
             self.told[met.node_id] = met.info
             timeout_ms = met.told.get("election_timeout_ms")
             if type(timeout_ms) is int:
-                self._replica.raft.state.timeouts[met.node_id] = timeout_ms / 1000
+                self._local.raft.state.timeouts[met.node_id] = timeout_ms / 1000
         return met
 
     @staticmethod
@@ -260,12 +254,12 @@ class Greeting:
         """Whether the cluster has begun with this directory: then these are old words of a first
         member, and came behind newer ones on another link.
         """
-        known = self._replica.raft.configuration.members.get(theirs.node_id)
+        known = self._local.raft.configuration.members.get(theirs.node_id)
         return known is not None and known.directory_id == theirs.directory_id
 
     def _check_member(self, theirs: Introduction) -> None:
         """Refuse who is of another cluster, or no member of this one any more."""
-        own, raft = self._standing.identity, self._replica.raft
+        own, raft = self._standing.identity, self._local.raft
         node_id, present = theirs.node_id, raft.configuration
         if theirs.cluster_id != own.cluster_id:
             raise RemoteProtocolError(
@@ -294,7 +288,7 @@ class Greeting:
 
     def change(self, *, is_drained: bool) -> bytes:
         """Say something else of this server from now on; return the frame that tells the others."""
-        self.own = self.told[self._replica.node_id] = attrs.evolve(self.own, is_drained=is_drained)
+        self.own = self.told[self._local.node_id] = attrs.evolve(self.own, is_drained=is_drained)
         return encode_frame(INFO, pack(self.own.encode()))
 
     def heard_info(self, sender: NodeId, body: bytes) -> None:
@@ -312,10 +306,29 @@ class Greeting:
         """Return the members with what they say of themselves. The configuration lags behind that:
         a leader has to write it, and this server may first need a snapshot.
         """
-        known = self._replica.raft.configuration.members
+        known = self._local.raft.configuration.members
         if (known, self.told) != self._members_from:  # thousands of clients may ask at once
             self._members_from, self._members = (known, dict(self.told)), _as_told(known, self.told)
         return self._members
+
+    def leader_fields(self) -> tuple[int, str]:
+        """The leader's node id and client address.
+
+        0 and "" while none is known, and of one that is no member any more: it hands over.
+        """
+        leader, members = self._local.raft.leader, self._local.raft.configuration.members
+        if leader is None or leader not in members:
+            return (0, "")
+        return (leader, self.members()[leader].client_address)
+
+    def check_leader(self) -> None:
+        """Raise NotLeader, naming who leads, unless this server does."""
+        leader, address = self.leader_fields()
+        if self._local.raft.role is not Role.LEADER:
+            raise NotLeader(
+                f"server {self._local.node_id} does not lead; "
+                f"the leader is {leader or 'unknown'} at {address or '-'}"
+            )
 
 
 def _as_told(known: _Members, told: _Members) -> _Members:

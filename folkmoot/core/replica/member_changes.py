@@ -1,21 +1,18 @@
-"""Changes of members: what operators and newcomers ask for, and what the leader makes of it.
+"""Decides which membership change the leader makes, and when. Raft carries it out.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`. Consensus knows how to
-change to any set of members (core/raft/leader.py); this says to which one, and when.
+Pure: no I/O, no clock, no randomness.
 
-A NEWCOMER asks to be taken in, and gets an id that no member has had. It is a learner first: it is
-sent the log, and has no vote, so that it holds nothing up. Once it is CLOSE, no more than an
-election timeout behind (§4.2.1), it becomes a voter, in the place of another one if it was said so.
-What is to become of it stands with it in the configuration, so any leader goes on with it. Who does
-not come closer for a while is given up, and the reason is told.
+A joining server gets an unused ID and starts as a learner, so it delays no commit. Once it is at
+most an election timeout behind (§4.2.1), it becomes a voter, optionally replacing another. This
+plan is stored in the configuration, so any leader can continue it. A join that makes no progress
+is abandoned.
 
-- There is one change at a time. An operator says after which one he decided, so that two of them
-  cannot undo each other's unseen.
-- No change is begun before a majority of those who are to vote has answered since it was wanted,
-  unless it is forced. Consensus can neither end nor undo a change whose new majority is down.
-- What a server says of itself (that it has moved, say) is what the others go by.
-- Leadership goes to who has the highest priority, and away from a server that is DRAINED.
-- Where that is configured, a voter that is lost for long is replaced by a learner.
+- One change runs at a time. A request names the configuration that the operator saw.
+- Unless forced, a change starts only after a majority of the new voters has answered. Raft can
+  neither finish nor undo a change whose new majority is down.
+- The configuration follows what each server announces about itself, such as a new address.
+- Leadership moves to the highest priority, and away from a drained server.
+- With `replace_after_s`, a learner replaces a voter that has been unreachable for that long.
 """
 
 from __future__ import annotations
@@ -23,11 +20,11 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, ClassVar
+from typing import Any, ClassVar
 
 import attrs
 
-from folkmoot.core.config import NodeConfig, replicated_limits
+from folkmoot.core.config import replicated_limits
 from folkmoot.core.errors import (
     BadCommand,
     ConfigError,
@@ -37,15 +34,15 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.levels import Calls, Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
-from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
-from folkmoot.core.state.machine import operates
-from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
+from folkmoot.core.raft.membership import MemberInfo
+from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.replica.standing import Standing
+from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
 
 GIVE_UP_S = 60.0
 """A newcomer that does not come closer within so long is given up."""
@@ -55,9 +52,6 @@ NEWCOMERS_MAX = 16
 """So many may be catching up at a time: each is sent everything."""
 NEWS_MAX = 16
 """The last news that are kept for operators."""
-Address = Annotated[str, Size(300, 1)]
-Entry = Annotated[int, Between(0, INDEX_MAX)]
-"""The entry of the configuration that an operator has seen."""
 
 
 @attrs.frozen
@@ -93,12 +87,23 @@ class MemberChanges:
     - Nothing here is needed to go on with a change: it is all in the configuration.
     """
 
-    def __init__(self, replica: Replica) -> None:
+    def __init__(
+        self,
+        local: LocalMember,
+        standing: Standing,
+        greeting: Greeting,
+        member_types: MemberTypes,
+        sender: SnapshotSender,
+    ) -> None:
+        self._local = local
+        self._standing = standing
+        self._greeting = greeting
+        self._member_types = member_types
+        self._sender = sender
         self.news: deque[tuple[int, int, str]] = deque(maxlen=NEWS_MAX)
         """What became of changes that this server has led: log time in ms, the member that it is
         about (0: several), text.
         """
-        self._replica = replica
         self._mark = (-math.inf, 0)
         """When the log's end was noted last, and where it was."""
         self._patience: dict[NodeId, _Patience] = {}
@@ -108,11 +113,11 @@ class MemberChanges:
 
     def turn(self, now: float) -> None:
         """Go on with what is due, if this server leads and no change is under way."""
-        raft = self._replica.raft
+        raft = self._local.raft
         if raft.role is not Role.LEADER:
             self._patience.clear()
             return
-        if now - self._mark[0] >= self._replica.config.raft.election_timeout_s:
+        if now - self._mark[0] >= self._local.config.raft.election_timeout_s:
             self._mark = now, raft.last_index
         if self._is_settled() and not self._hand_over(now):
             acts = self._follow_told, self._raise_levels, self._replace_lost
@@ -122,18 +127,17 @@ class MemberChanges:
 
     def _is_settled(self) -> bool:
         """Whether a change may be begun."""
-        raft = self._replica.raft
+        raft = self._local.raft
         present = raft.configuration
         return raft.is_leader_ready and not present.is_joint and raft.commit_index >= present.index
 
     def _hand_over(self, now: float) -> bool:
         """Let another member lead, if that is preferred and it is close; say whether one will."""
-        replica = self._replica
-        raft, rest_s = replica.raft, TRANSFER_REST * replica.config.raft.election_timeout_s
+        raft, rest_s = self._local.raft, TRANSFER_REST * self._local.config.raft.election_timeout_s
         members = raft.configuration.members
-        if replica.node_id not in members:
+        if self._local.node_id not in members:
             return False  # it has left, and hands over anyway
-        own = members[replica.node_id].rank
+        own = members[self._local.node_id].rank
         if all(one.rank <= own for one in members.values()):
             return False
         better = [
@@ -154,7 +158,7 @@ class MemberChanges:
 
     def _follow_told(self, now: float) -> bool:
         """Have the configuration say of members what they say of themselves."""
-        present, said = self._replica.raft.configuration, self._replica.greeting.members()
+        present, said = self._local.raft.configuration, self._greeting.members()
         if said == present.members:
             return False
         moved = [
@@ -166,10 +170,10 @@ class MemberChanges:
 
     def _raise_levels(self, now: float) -> bool:
         """Put in force what all members know by now."""
-        replica, present = self._replica, self._replica.raft.configuration
-        known = replica.member_types.known_by_all(replica.multiplexer.directory.types.levels)
+        present = self._local.raft.configuration
+        known = self._member_types.known_by_all(self._local.multiplexer.directory.types.levels)
         levels = higher(present.levels, known)
-        calls = replica.member_types.calls_due(present.calls)
+        calls = self._member_types.calls_due(present.calls)
         if levels == present.levels and calls == present.calls:
             return False
         raised = [
@@ -190,11 +194,11 @@ class MemberChanges:
 
     def _replace_lost(self, now: float) -> bool:
         """Put a learner in the place of a voter that was not heard of for long."""
-        patience_s = self._replica.config.replace_after_s
+        patience_s = self._local.config.replace_after_s
         if not patience_s:
             return False
-        present = self._replica.raft.configuration
-        progress, members = self._replica.raft.status()["progress"], present.members
+        present = self._local.raft.configuration
+        progress, members = self._local.raft.status()["progress"], present.members
         planned = {info.replaces for info in members.values()}
         lost = [
             node_id
@@ -220,7 +224,7 @@ class MemberChanges:
 
     def _see_to_newcomers(self, now: float) -> bool:
         """Give a newcomer that is close its vote, and give up one that does not come closer."""
-        raft = self._replica.raft
+        raft = self._local.raft
         present = raft.configuration
         infos = {i: present.members[i] for i in sorted(present.learners)}
         newcomers = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
@@ -249,15 +253,15 @@ class MemberChanges:
 
     def _is_close(self, known: Mapping[str, Any]) -> bool:
         # It answers each heartbeat. One that has just died would be a vote less from then on.
-        silent_max_s = 2 * self._replica.config.raft.heartbeat_s
+        silent_max_s = 2 * self._local.config.raft.heartbeat_s
         is_there = known.get("silent_s", math.inf) <= silent_max_s
         return is_there and bool(known["match_index"] >= self._mark[1])
 
     def _is_stuck(self, node_id: NodeId, known: Mapping[str, Any], now: float) -> bool:
         """Whether a newcomer has not come closer for too long."""
-        behind = self._replica.raft.last_index - known.get("match_index", 0)
+        behind = self._local.raft.last_index - known.get("match_index", 0)
         patience = self._patience.get(node_id)
-        sending = self._replica.snapshots.sender.status().get(node_id)
+        sending = self._sender.status().get(node_id)
         is_sent = sending is not None and sending["received_bytes"] > 0  # not only offered
         if patience is None or behind < patience.behind or is_sent:
             self._patience[node_id] = _Patience(now, behind)
@@ -266,9 +270,8 @@ class MemberChanges:
 
     def _begin(self, target: Configuration, text: str, now: float, about: int = 0) -> bool:
         """Begin a change that this server wants, and tell of it."""
-        replica = self._replica
         try:
-            replica.raft.change_members(target, replica.raft.configuration.index, now)
+            self._local.raft.change_members(target, self._local.raft.configuration.index, now)
         except FolkmootError:
             return False  # the next turn sees what has come in between
         self._tell(text, about)
@@ -277,8 +280,8 @@ class MemberChanges:
     def _tell(self, text: str, about: int) -> None:
         if not text:
             return
-        self.news.append((self._replica.multiplexer.time, about, text))
-        self._replica.trace(MemberNews(text))
+        self.news.append((self._local.multiplexer.time, about, text))
+        self._local.trace(MemberNews(text))
 
     # -- what is asked for ---------------------------------------------------------------------
 
@@ -288,8 +291,8 @@ class MemberChanges:
         """Take a newcomer in. Asked again and again, until the answer is not None: then the entry
         that names it is committed. `levels` and `calls` are what it knows.
         """
-        self._replica.check_leader()
-        replica, present = self._replica, self._replica.raft.configuration
+        self._greeting.check_leader()
+        present = self._local.raft.configuration
         lacks = self.lacking(levels, calls)
         if lacks:
             raise BadCommand(f"{lacks}: start the newcomer with what the members have")
@@ -303,7 +306,9 @@ class MemberChanges:
         # It knows no member to tell its new address to, so it joins anew.
         moved = [i for i in known if i not in same and present.members[i].is_new]
         if known and not moved:
-            return self._welcome(known[0]) if replica.raft.commit_index >= present.index else None
+            return (
+                self._welcome(known[0]) if self._local.raft.commit_index >= present.index else None
+            )
         if not self._is_settled():
             return None
         same += moved
@@ -340,26 +345,25 @@ class MemberChanges:
             members={**base.members, node_id: info},
             last_id=node_id,
         )
-        replica.raft.change_members(target, present.index, now)
+        self._local.raft.change_members(target, present.index, now)
         place = f" in the place of member {info.replaces}" if info.replaces else ""
         self._tell(f"member {node_id} at {info.peer_address} joins{place}", node_id)
         return None
 
     def _welcome(self, node_id: NodeId) -> dict[str, object]:
         """Return what a newcomer's data directory begins with."""
-        replica = self._replica
         return {
             "node_id": node_id,
-            "cluster_id": replica.cluster_id,
-            "cluster": replica.config.cluster,
-            "limits": replicated_limits(replica.config.limits),
-            "levels": dict(replica.standing.first_levels()),
-            "succeeds": replica.standing.succeeds,
+            "cluster_id": self._standing.cluster_id,
+            "cluster": self._local.config.cluster,
+            "limits": replicated_limits(self._local.config.limits),
+            "levels": dict(self._standing.first_levels()),
+            "succeeds": self._standing.succeeds,
         }
 
     def lacking(self, levels: Levels, calls: Calls) -> str:
         """Say why a server that knows only that would stop at this cluster's log, if it would."""
-        types, present = self._replica.member_types, self._replica.raft.configuration
+        types, present = self._member_types, self._local.raft.configuration
         return lacking(present.levels, levels) or types.lacking(present.calls, calls)
 
     def remove(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
@@ -419,14 +423,14 @@ class MemberChanges:
             self._check_majority(target.voters, now)
             if not self._have_answered(target.voters, now):
                 return None
-        batch = self._replica.raft.change_members(target, after, now)
+        batch = self._local.raft.change_members(target, after, now)
         self._tell(news[1], news[0])
         return batch.first_index
 
     def _known(self, node_id: int) -> Configuration:
         """Return the configuration in force. Raises where it has no such member."""
-        self._replica.check_leader()
-        present = self._replica.raft.configuration
+        self._greeting.check_leader()
+        present = self._local.raft.configuration
         if node_id not in present.members:
             raise BadCommand(f"there is no member {node_id}: members are {sorted(present.members)}")
         if present.is_joint:
@@ -459,25 +463,24 @@ class MemberChanges:
 
         Ask again until it has: one that died a moment ago still counts as heard of.
         """
-        timeout_s = self._replica.config.raft.election_timeout_s
+        timeout_s = self._local.config.raft.election_timeout_s
         if self._asked.voters != voters or now - self._asked.at > timeout_s:
             self._asked = _Asked(voters, now)
-        progress = self._replica.raft.status()["progress"]
+        progress = self._local.raft.status()["progress"]
         # By when the question was sent that they answered: the answer may have been on its way.
         answered = {i for i, known in progress.items() if known["answered_at"] > self._asked.at}
-        answered.add(self._replica.node_id)
-        sets = voters, self._replica.raft.configuration.voters
+        answered.add(self._local.node_id)
+        sets = voters, self._local.raft.configuration.voters
         return all(2 * len(one & answered) > len(one) for one in sets)
 
     def _answering(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Return which of them were heard of lately."""
-        replica = self._replica
-        progress = replica.raft.status()["progress"]
-        timeout_s = replica.config.raft.election_timeout_s
+        progress = self._local.raft.status()["progress"]
+        timeout_s = self._local.config.raft.election_timeout_s
         return [
             node_id
             for node_id in members
-            if node_id == replica.node_id
+            if node_id == self._local.node_id
             or (
                 (node_id in progress and progress[node_id]["is_heard"])
                 and progress[node_id]["silent_s"] < timeout_s
@@ -515,70 +518,3 @@ def caught_up(present: Configuration, newcomers: Collection[NodeId]) -> Configur
         learners=base.learners - voting,
         members={**base.members, **plain},
     )
-
-
-@operates
-def join(
-    replica: Replica,
-    now: float,
-    peer_address: Address,
-    client_address: Address,
-    directory_id: Annotated[bytes, Size(16, 16)],
-    replaces: Entry,
-    votes: bool,
-    levels: Annotated[dict[str, int], Count(LEVELS_MAX)],
-    calls: Annotated[dict[str, bytes], Count(LEVELS_MAX)],
-    cluster: str,
-    certificate: Annotated[str, Size(200)] = "",
-) -> dict[str, object] | None:
-    """Take a newcomer in; None: ask again.
-
-    `certificate` is its own: the gatekeeper has seen to that.
-    """
-    if cluster not in (NodeConfig().cluster, replica.config.cluster):
-        raise BadCommand(
-            f"this is cluster {replica.config.cluster!r}, and the newcomer is configured for "
-            f"{cluster!r}"
-        )
-    info = MemberInfo(
-        peer_address,
-        client_address,
-        directory_id,
-        is_new=True,
-        will_vote=votes,
-        replaces=replaces,
-        certificate=certificate,
-    )
-    return replica.member_changes.join(now, info, levels, calls)
-
-
-@operates
-def remove_member(
-    replica: Replica,
-    now: float,
-    node_id: int,
-    after: Entry,
-    is_forced: bool,
-) -> int | None:
-    """Remove a member; None: ask again."""
-    return replica.member_changes.remove(now, node_id, after, is_forced=is_forced)
-
-
-@operates
-def promote_member(
-    replica: Replica, now: float, node_id: int, after: Entry, replaces: Entry
-) -> int | None:
-    """Have a learner vote once it is close; None: ask again."""
-    return replica.member_changes.promote(now, node_id, after, replaces)
-
-
-@operates
-def demote_member(
-    replica: Replica,
-    now: float,
-    node_id: int,
-    after: Entry,
-    is_forced: bool,
-) -> int | None:
-    """Have a voter vote no more; None: ask again."""
-    return replica.member_changes.demote(now, node_id, after, is_forced=is_forced)

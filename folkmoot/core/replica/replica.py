@@ -1,42 +1,50 @@
-"""A server without its event loop: one turn takes all that arrived, and says what leaves.
+"""A server without an event loop: creates the parts and runs them in order, one turn at a time.
 
-Pure: no I/O, no clock, no randomness of its own, no threads. `core/server/server.py` drives it with
-real links, files and clocks; the simulator drives it with none. The driver hands in inputs
-(`peer_frame`, `clients.frames`, `durable`, ...) and then calls `turn(now)` once for all of them;
-what should happen leaves through three small ports: links, peers, storage.
+Pure: no I/O, no clock, no randomness.
+
+The driver (core/server/server.py, or the simulator) passes in all pending inputs and calls
+`turn(now)` once. Output leaves through the client links and the ports for peers and storage.
 
     inputs of one turn -> route (propose, or forward to the leader)
                        -> raft.ready(): messages, writes
                        -> apply what is committed -> results and events -> reads
                        -> one write per connection
 
-Everything is handled in bulk: a turn with a hundred commands costs about what a turn with one
-costs, plus the commands' own work. Nothing here awaits, so nothing is ever half-changed between two
-inputs.
+A turn handles its inputs in bulk and never awaits, so no input sees a partial change.
 
-The connected server alone speaks to its client: it answers a command when it has applied the entry
-itself, on leader and followers alike. So no answer travels between servers, and the order of
-delivery is the order of the log.
+Only the server that a client is connected to answers it, after applying the entry itself. Answers
+never travel between servers, and they are delivered in log order.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import attrs
 
 from folkmoot.core.batch import Batch
+from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import NotLeader, Overloaded, RemoteProtocolError
+from folkmoot.core.errors import Overloaded, RemoteProtocolError
 from folkmoot.core.identity import Identity
-from folkmoot.core.raft import Configuration, Raft, Ready, Role, Write
+from folkmoot.core.raft import Raft, Ready
 from folkmoot.core.raft.trace import Committed
-from folkmoot.core.replica.clients import Clients
+from folkmoot.core.replica.admin_requests import AdminRequests
+from folkmoot.core.replica.client_handshake import ClientHandshake
+from folkmoot.core.replica.client_output import ClientOutput
+from folkmoot.core.replica.client_sessions import ClientSessions
+from folkmoot.core.replica.client_turns import Backlog, WorkMeter
+from folkmoot.core.replica.clients import Clients, Handler
+from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.connection_table import ConnectionTable
+from folkmoot.core.replica.fault_reporter import FaultReporter
 from folkmoot.core.replica.gatekeeper import Gatekeeper
 from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.member_changes import MemberChanges
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
@@ -52,19 +60,25 @@ from folkmoot.core.replica.member_frames import (
     encode_consensus,
     encode_forward,
 )
+from folkmoot.core.replica.member_maintenance import MemberMaintenance
+from folkmoot.core.replica.member_requests import MemberRequests
+from folkmoot.core.replica.member_status import MemberStatus
 from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, OutstandingCommands
-from folkmoot.core.replica.read_queue import ReadQueue
+from folkmoot.core.replica.ports import PeerPort, StoragePort
+from folkmoot.core.replica.read_gate import ReadGate
+from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
+from folkmoot.core.replica.session_listing import SessionRequests
 from folkmoot.core.replica.standing import Standing
 from folkmoot.core.replica.state_comparison import StateComparison
-from folkmoot.core.replica.status import transfer_requested
+from folkmoot.core.replica.status import StatusReport
 from folkmoot.core.replica.storage_full import Reserves
+from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 from folkmoot.core.replica.upkeep import Upkeep
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
-from folkmoot.core.snapshot.snapshots import SnapshotPort, Snapshots
-from folkmoot.core.space_shortage import Shortage
+from folkmoot.core.snapshot.snapshots import Snapshots
 from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.fault_votes import Findings
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
@@ -77,53 +91,12 @@ APPLY_S = 0.05
 may be tiny, and a few may be told to very many."""
 
 
-class StoragePort(SnapshotPort, Protocol):
-    """The storage, as the replica writes to it. What is done comes back as `Replica.durable`."""
-
-    def submit(self, writes: Sequence[Write]) -> bool:
-        """Write these, after all that came before; say whether the loop does that itself, now, so
-        that `settle` follows this turn.
-        """
-
-    def read(self, first_index: int, bytes_max: int) -> list[Batch]:
-        """Batches from the one that holds `first_index`."""
-
-    def free_bytes(self) -> int:
-        """Bytes that are free on its disk."""
-
-    def status(self) -> dict[str, Any]:
-        """Plain data for operators."""
-
-
-class PeerPort(Protocol):
-    """The links to other members. Sending never blocks.
-
-    A frame for a member that is away is dropped.
-    """
-
-    def send(self, node_id: NodeId, data: bytes) -> None:
-        """Send whole frames."""
-
-    def is_full(self, node_id: NodeId) -> bool:
-        """Whether so much is unsent that what can wait should; a turn follows when it is not."""
-
-    def follow(self, configuration: Configuration) -> None:
-        """Keep links to its members from now on, and for a while to those that have left."""
-
-    def greet(self) -> None:
-        """Say hello again where the two sides could not come to speak yet: this one has news."""
-
-
 class Replica:
     """One member: consensus, the replicated state, and its clients' connections.
 
     - `multiplexer.index <= raft's committed and durable index`, always.
     - Only what was applied here is told to clients of this server.
     """
-
-    # For operators; whoever drives it knows these.
-    version = admin_url = ""
-    self_report: Callable[[], Mapping[str, object]] = dict
 
     def __init__(
         self,
@@ -139,14 +112,11 @@ class Replica:
         self.config = config = attrs.evolve(config, limits=multiplexer.limits)
         """With the limits of the cluster (core/snapshot/bootstrap.py)."""
         self.node_id, self.raft = config.node_id, raft
-        self.clock = clock
-        self.started_at = self._leader_since = clock()
-        self.standing = Standing(self, identity)
-        self.greeting = Greeting(self)
-        self.member_changes = MemberChanges(self)
-        self.multiplexer = multiplexer
-        self.certificate_ends_at: Callable[[], float | None] = lambda: None
-        """In Unix seconds; None without TLS."""
+        self.due_at = self._leader_since = clock()
+        """When `turn` must be called next even if nothing arrives (seconds, by `clock`)."""
+        self.local = LocalMember(config, config.node_id, raft, multiplexer, clock, self.due_at)
+        self.timer = MaintenanceTimer()
+        self.table = ConnectionTable(config.limits.connections_max)
         self.storage = storage
         self.peers = peers
         self.counts, self.timings = Counts(), Timings(config.slow_operation_s)
@@ -162,7 +132,7 @@ class Replica:
         """Bytes of memory that this process may still take; None: unknown."""
         known = multiplexer.known_faults
         self.findings = Findings(config.node_id, retry_s, multiplexer.index, known)
-        self.comparison = StateComparison(self)
+        self.comparison = StateComparison(self.local, self.post)
         self.compacting = CompactionPolicy(kept, raft, multiplexer, storage)
         self.snapshots = Snapshots(
             raft, self.compacting, storage, kept, self._free_memory, self.post, self._trace
@@ -170,25 +140,134 @@ class Replica:
         self.reads = ReadQueue()
         self.member_types = MemberTypes(multiplexer.directory.calls())
         self.member_types.follow(self.node_id, raft.configuration, raft.committed_configuration)
-        self.gatekeeper = Gatekeeper(self)
-        self.clients = Clients(self)
-        self.trace: Callable[[Any], None] = lambda event: None
-        """Told every event that a server's log is to say: see `TraceEvent`."""
-        self.connections_max = config.limits.connections_max
-        """Clients that may be connected; fewer where there are too few file descriptors."""
         self._outbox: dict[NodeId, list[bytes]] = {}
         """Frames of this turn for other members."""
         self._told_leader: NodeId | None = None
         self._wants_commit = False
         """Whether clients of this server may wait for what is to be applied."""
-        self.due_at = self.started_at
-        """When `turn` must be called next even if nothing arrives (seconds, by `clock`)."""
         self._is_syncing = False
         """The loop syncs what this turn writes, and nothing else happens before `settle`."""
         self.applicable = 0
         """The last entry that is committed, and durable here."""
-        self.upkeep = Upkeep(self)
-        self.router.is_unsettled = self.upkeep.is_unsettled
+        self.storage_tasks = StorageMaintenance(
+            self.local,
+            storage,
+            self.reserves,
+            self.compacting,
+            self.snapshots,
+            self.findings,
+            self._free_memory,
+            self.post,
+            self._replace_state,
+        )
+        self._create_membership(identity)
+        self._create_client_side()
+        self._create_maintenance()
+
+    def _create_membership(self, identity: Identity) -> None:
+        local, table = self.local, self.table
+        self.standing = Standing(local, identity, self.storage, self.peers, table.cluster_begun)
+        self.greeting = Greeting(local, self.standing)
+        self.member_changes = MemberChanges(
+            local, self.standing, self.greeting, self.member_types, self.snapshots.sender
+        )
+        self.member_requests = MemberRequests(
+            local, table, self.greeting, self.member_changes, self.post
+        )
+
+    def _create_client_side(self) -> None:
+        local, table, outstanding, meter = self.local, self.table, self.outstanding, WorkMeter()
+        self.gatekeeper = access = Gatekeeper(local, table, self.counts)
+        backlog = Backlog(local, table, outstanding, meter)
+        read_gate = ReadGate(local, table, self.reads, access, meter)
+        answers = ClientOutput(
+            local, table, self.reads, access, self.reserves, self.timings, self._continue_request
+        )
+        shortage = self.storage_tasks.shortage
+        self.gate = CommandGate(
+            local, table, outstanding, access, self.member_types, read_gate, shortage, meter
+        )
+        self.client_handshake = ClientHandshake(
+            local, table, self.standing, self.greeting, access, meter
+        )
+        self.sessions = sessions = ClientSessions(
+            local,
+            table,
+            outstanding,
+            self.router,
+            access,
+            read_gate,
+            answers,
+            meter,
+            lambda: self.is_drained,
+        )
+        handlers: dict[int, Handler] = {
+            FrameType.COMMANDS: self.gate.take,
+            FrameType.READ: read_gate.take,
+            FrameType.KEEP_ALIVE: sessions.keep_alive,
+            FrameType.HELLO: self.client_handshake.hello,
+            FrameType.OPEN_SESSION: sessions.open_session,
+            FrameType.RESUME_SESSION: sessions.resume_session,
+            FrameType.CLOSE_SESSION: sessions.close_session,
+            FrameType.ADMIN: self._create_admin(read_gate, meter).take,
+        }
+        self.clients = Clients(table, backlog, answers, self.timer, handlers)
+        for part in (backlog, answers, self.reads, self.snapshots.backups, sessions):
+            table.on_closed.append(part.forget)
+
+    def _create_admin(self, read_gate: ReadGate, meter: WorkMeter) -> AdminRequests:
+        local, snapshots = self.local, self.snapshots
+        members = MemberStatus(
+            local, self.standing, self.greeting, self.member_changes, snapshots.sender
+        )
+        sections = [
+            one.status for one in (members, self.comparison, self.table, self.storage_tasks)
+        ]
+        self.report = StatusReport(
+            local, sections, self.counts, self.timings, self.reads, self.outstanding, meter
+        )
+        self.session_requests = SessionRequests(local, self.outstanding, meter)
+        parts = self.report, self.session_requests, self.member_requests
+        return AdminRequests(parts, snapshots.backups, self.gatekeeper, read_gate, meter)
+
+    def _create_maintenance(self) -> None:
+        local, on_changed = self.local, self.client_handshake.members_changed
+        members = MemberMaintenance(
+            local, self.standing, self.member_changes, self.member_types, self.peers, on_changed
+        )
+        faults = FaultReporter(local, self.findings, self.outstanding)
+        self.router.is_unsettled = faults.is_unsettled
+        self.upkeep = Upkeep(
+            local,
+            self.timer,
+            members,
+            self.storage_tasks,
+            faults,
+            self.router,
+            self.gate,
+            self.gatekeeper,
+        )
+
+    def _continue_request(self, read: PendingRead) -> None:
+        """Continue a resume or an admin request, now that this server has caught up."""
+        if read.resume is not None:
+            self.sessions.resume(read.connection, read.resume)
+        else:
+            self.clients.frames(
+                read.connection, [(FrameType.ADMIN, 0, read.body)], self.local.clock()
+            )
+
+    def _replace_state(self, state: Multiplexer) -> None:
+        """Serve from an installed snapshot. Clients have missed entries, so they must resume."""
+        for connection in list(self.table.connections):
+            connection.link.close("this server has fallen behind and went over to a newer state")
+            self.table.closed(connection)
+        self.local.multiplexer = self.router.multiplexer = state
+
+    @property
+    def multiplexer(self) -> Multiplexer:
+        """The applied state."""
+        return self.local.multiplexer
 
     def _free_memory(self) -> int | None:
         """Ask `free_memory`, which is set after this object was made."""
@@ -196,7 +275,7 @@ class Replica:
 
     def _trace(self, event: object) -> None:
         """Pass an event on to `trace`, which is set after this object was made."""
-        self.trace(event)
+        self.local.trace(event)
 
     @property
     def cluster_id(self) -> bytes:
@@ -205,7 +284,7 @@ class Replica:
 
     @property
     def is_drained(self) -> bool:
-        """Whether an operator wants it to serve no clients and not to lead: see `drain`."""
+        """Whether an operator wants it to serve no clients and not to lead."""
         return self.greeting.own.is_drained
 
     # inputs
@@ -226,14 +305,14 @@ class Replica:
         elif frame_type == INFO:
             self.greeting.heard_info(sender, body)
         elif frame_type == TRANSFER:
-            transfer_requested(self, now, *decode_transfer(body))
+            self.member_requests.transfer_requested(now, *decode_transfer(body))
         elif frame_type == DIGESTS:
             self.comparison.heard(sender, *decode_digests(body))
         elif is_snapshot(frame_type):
             self.snapshots.heard(sender, frame_type, body, now)
         else:
             raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
-        self.upkeep.look()
+        self.timer.look()
 
     def peer_up(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
         """A link to a member came up: what was forwarded over the old one may be lost.
@@ -244,14 +323,14 @@ class Replica:
         self.router.peer_up(node_id)
         self.reserves.peer_up()
         if self.greeting.members() != self.raft.configuration.members:
-            self.clients.members_changed()
-        self.upkeep.look()
+            self.client_handshake.members_changed()
+        self.timer.look()
 
     def peer_down(self, node_id: NodeId) -> None:
         """The link to a member is down."""
         self.member_types.left(node_id)
         self.greeting.lost(node_id)
-        self.upkeep.look()
+        self.timer.look()
 
     def durable(self, number: int, now: float) -> None:
         """Writes up to `number` are on disk."""
@@ -267,7 +346,7 @@ class Replica:
         self._pass_on(now)
         # A disk that took long is a stall as any other: the next turn has to see that it is late.
         was_due = min(self.due_at, now)
-        self.due_at = was_due if self._is_behind else max(self.upkeep.due_at, was_due)
+        self.due_at = was_due if self._is_behind else max(self.timer.due_at, was_due)
 
     # the turn
 
@@ -280,8 +359,8 @@ class Replica:
         self._is_syncing = False
         clients, upkeep, state = self.clients, self.upkeep, self.raft.state
         if clients.backlog.waiting:
-            clients.backlog.turn(now)
-        is_look = now >= upkeep.look_at
+            clients.backlog.turn(now, clients.frames)
+        is_look = now >= self.timer.look_at
         if is_look:
             self.router.notice_stall(now, now - self.due_at)
             upkeep.before(now)
@@ -293,13 +372,13 @@ class Replica:
             self._tell_leader(now)
         self._pass_on(now)
         if is_look:
-            upkeep.after(now)
+            upkeep.after(now, self.applicable)
             if self._outbox:
                 self._flush_peers()
             if clients.answers.unflushed:
                 clients.answers.flush()
         is_behind = not self._is_syncing and self._is_behind  # else `settle` looks
-        self.due_at = now if is_behind else max(upkeep.due_at, now)
+        self.due_at = now if is_behind else max(self.timer.due_at, now)
 
     def _pass_on(self, now: float) -> None:
         """Send and write what follows, apply what is committed, and tell the clients of it."""
@@ -308,7 +387,7 @@ class Replica:
             self._take_effects(ready)
         if self._outbox:
             self._flush_peers()
-        is_waited_for = bool(self.clients.by_session) or reads.count > 0
+        is_waited_for = bool(self.table.by_session) or reads.count > 0
         if is_waited_for is not self._wants_commit:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
@@ -316,14 +395,16 @@ class Replica:
         if (is_waited_for or not self._is_syncing) and self._is_behind_log:
             self._apply_committed(now)
             if self.upkeep.awaits_office and self.raft.is_leader_ready:
-                self.upkeep.look()  # what has waited for that can be proposed
+                self.timer.look()  # what has waited for that can be proposed
         if answers.ready or answers.unflushed or (reads.count and reads.are_near):
             answers.turn()
 
     @property
     def _is_behind_log(self) -> bool:
         """Whether there is something to apply."""
-        return self.multiplexer.index < self.applicable and not self.upkeep.is_installing
+        return (
+            self.local.multiplexer.index < self.applicable and not self.storage_tasks.is_installing
+        )
 
     @property
     def _is_behind(self) -> bool:
@@ -331,7 +412,7 @@ class Replica:
         clients, own = self.clients, self.outstanding
         return bool(
             clients.answers.is_behind
-            or (self.multiplexer.index < self.applicable and self._is_behind_log)
+            or (self.local.multiplexer.index < self.applicable and self._is_behind_log)
             or ((own.waiting or own.first) and self.router.is_behind)
             or (clients.backlog.waiting and clients.backlog.is_due)
         )
@@ -340,10 +421,10 @@ class Replica:
         forward = self.router.route(now, self.reserves.shortage, is_look=is_look)
         if forward is not None:
             self.post(forward[0], encode_forward(forward[1]))
-        if self.outstanding.check_at < self.upkeep.due_at:
+        if self.outstanding.check_at < self.timer.due_at:
             retry_at = self.outstanding.retry_at()
             if retry_at is not None:
-                self.upkeep.by(retry_at)
+                self.timer.by(retry_at)
 
     def _begin_round(self, now: float) -> None:
         """Ask up to where all reads that have come must have been applied here."""
@@ -352,19 +433,6 @@ class Replica:
             self.raft.read_index(token, now)
         except Overloaded:
             self.reads.lost(token)  # so many rounds are under way: with a later one
-
-    def drain(self, *, is_drained: bool) -> None:
-        """Take no sessions any more, and lead only where no other can; or do so again."""
-        frame = self.greeting.change(is_drained=is_drained)
-        for node_id in self.raft.configuration.members:
-            if node_id != self.node_id:
-                self.post(node_id, frame)
-
-    def shortage(self, now: float) -> Shortage | None:
-        """What the leader is short of, if it is: only commands that free something are taken."""
-        if self.raft.state.role is Role.LEADER:
-            return self.reserves.shortage
-        return self.reserves.of_leader(self.raft.leader, self.raft.term, now)
 
     def _take_effects(self, ready: Ready) -> None:
         self.applicable = ready.commit_index
@@ -380,21 +448,21 @@ class Replica:
                     size_bytes += len(batch.data)
                     entries += batch.last_index - batch.first_index + 1
             if self.reserves.wrote(size_bytes, entries):
-                self.upkeep.look()
+                self.timer.look()
             self._is_syncing = self.storage.submit(ready.writes)
         for read in ready.log_reads:
             batches = self.storage.read(read.first_index, read.bytes_max)
             self.raft.log_read(read.peer, batches)
             if batches:
-                self.upkeep.look()  # the next turn sends them: not only at the next heartbeat
+                self.timer.look()  # the next turn sends them: not only at the next heartbeat
         for state in ready.reads:
             self.reads.confirmed(state.token, state.index)
         for token in ready.reads_lost:
             self.reads.lost(token)
         for event in ready.trace:
-            self.trace(event)
+            self.local.trace(event)
             if type(event) is not Committed:
-                self.upkeep.look()
+                self.timer.look()
 
     def post(self, node_id: NodeId, frame: bytes) -> None:
         """Send a frame to another member, with all others of this turn."""
@@ -414,29 +482,29 @@ class Replica:
 
     def _apply_committed(self, now: float) -> None:
         """Apply what is committed and durable here, at most so much that the turn stays short."""
-        commit_index, begin = self.applicable, self.multiplexer.index
+        commit_index, begin = self.applicable, self.local.multiplexer.index
         applied_bytes, ends_at = 0, now + APPLY_S
         compacting, upkeep, is_late = self.compacting, self.upkeep, False
         log, applied_at = self.raft.state.log, now
-        while self.multiplexer.index < commit_index and not is_late:
-            next_one = log.get(self.multiplexer.index + 1)
+        while self.local.multiplexer.index < commit_index and not is_late:
+            next_one = log.get(self.local.multiplexer.index + 1)
             batches = self._read_batches(commit_index) if next_one is None else (next_one,)
             for batch in batches:
-                count = self.multiplexer.index - begin
+                count = self.local.multiplexer.index - begin
                 is_late = count > 0 and (
                     count >= APPLY_ENTRIES_PER_TURN
                     or applied_bytes >= APPLY_BYTES_PER_TURN
-                    or self.clock() >= ends_at
+                    or self.local.clock() >= ends_at
                 )
-                if upkeep.is_compacting and not is_late:
+                if self.storage_tasks.is_compacting and not is_late:
                     is_late = not self._prepare_compaction(batch, ends_at)
                 if is_late:
                     break
-                applied = self.multiplexer.apply(batch)
+                applied = self.local.multiplexer.apply(batch)
                 batch.release()
                 applied_bytes += len(batch.data)
                 self.counts.entries_applied += batch.last_index - batch.first_index + 1
-                began, applied_at = applied_at, self.clock()
+                began, applied_at = applied_at, self.local.clock()
                 if applied_at - began >= DELAY_MIN_S:
                     self.timings.delayed(Delay.APPLYING, began, applied_at)
                 if 2 * len(batch.data) >= BATCH_BYTES_MIN:  # the time of a small one says nothing
@@ -445,11 +513,11 @@ class Replica:
                 if batch.log_time >= self.comparison.due_at:
                     self.comparison.take()
                 if compacting.applied(len(batch.data)):
-                    upkeep.is_compacting = True
-                    upkeep.look()
-                if self.multiplexer.is_pressing or upkeep.awaits_deadline:
-                    upkeep.look()
-            self.raft.applied(self.multiplexer.index)
+                    self.storage_tasks.is_compacting = True
+                    self.timer.look()
+                if self.local.multiplexer.is_pressing or upkeep.awaits_deadline:
+                    self.timer.look()
+            self.raft.applied(self.local.multiplexer.index)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
         """Freeze the state here, if it is time, and save what the next batch is going to change.
@@ -458,26 +526,26 @@ class Replica:
         """
         if self.compacting.is_due:
             self.compacting.look()
-            self.upkeep.look()
+            self.timer.look()
         if not self.compacting.is_slicing:
             return True
-        return self.multiplexer.save_before(batch, lambda: self.clock() >= ends_at)
+        return self.local.multiplexer.save_before(batch, lambda: self.local.clock() >= ends_at)
 
     def _read_batches(self, commit_index: int) -> list[Batch]:
         """Read back what comes next, which memory has no more."""
-        first = self.multiplexer.index + 1
+        first = self.local.multiplexer.index + 1
         found = self.storage.read(first, APPLY_BYTES_PER_TURN)
         assert found, f"the log has no batch at {first}, committed is {commit_index}"
         assert found[0].first_index == first, f"batch {found[0].first_index} for index {first}"
         return [batch for batch in found if batch.last_index <= commit_index]
 
     def _tell(self, applied: Applied, now: float) -> None:
-        clients = self.clients
+        sessions = self.sessions
         if applied.audited:
             self.gatekeeper.applied(applied.audited)
         for results in applied.results:
             if results.untaken is not None:
-                self.upkeep.look()
+                self.timer.look()
                 self.router.forget(results.session_id)
                 if results.untaken is Untaken.FULL:
                     self.outstanding.hold(results.session_id, now)
@@ -486,21 +554,21 @@ class Replica:
                 continue
             last_sequence = results.first_sequence + len(results.values) - 1
             self.outstanding.answered(results.session_id, last_sequence, now)
-            clients.touched(results.session_id)
+            sessions.touched(results.session_id)
         for session_id in applied.dirty:
-            clients.touched(session_id)
+            sessions.touched(session_id)
         for opened in applied.opened:
             self.outstanding.forget_open(opened.secret_hash)
-            clients.session_opened(opened)
+            sessions.session_opened(opened)
         for kept in applied.kept:
-            clients.kept(kept)
+            sessions.kept(kept)
         if applied.failed or applied.found:
             self.upkeep.compare(applied)
         for ended in applied.ended:
             self.router.forget(ended.session_id)
-            clients.session_ended(ended)
+            sessions.session_ended(ended)
         if applied.opened or applied.ended:
-            self.upkeep.look()
+            self.timer.look()
         if applied.ended or applied.resyncs or applied.flooded:
             self._count_losses(applied)
 
@@ -510,36 +578,17 @@ class Replica:
             self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
             self.counts.resyncs += applied.resyncs
             if applied.flooded:
-                self.trace(applied.flooded)
+                self.local.trace(applied.flooded)
 
     def _tell_leader(self, now: float) -> None:
         if self._told_leader is None:
             self.timings.delayed(Delay.NO_LEADER, self._leader_since, now)
         self._told_leader, self._leader_since = self.raft.leader, now
-        self.clients.leader_changed()
+        self.client_handshake.leader_changed()
         if not self.findings.is_quiet:
             self.findings.leader_changed()
-            self.upkeep.look()
-
-    def check_leader(self) -> None:
-        """Raise NotLeader, naming who leads, unless this server does."""
-        leader, address = self.leader_fields()
-        if self.raft.role is not Role.LEADER:
-            raise NotLeader(
-                f"server {self.node_id} does not lead; "
-                f"the leader is {leader or 'unknown'} at {address or '-'}"
-            )
-
-    def leader_fields(self) -> tuple[int, str]:
-        """The leader's node id and client address.
-
-        0 and "" while none is known, and of one that is no member any more: it hands over.
-        """
-        leader, members = self.raft.leader, self.raft.configuration.members
-        if leader is None or leader not in members:
-            return (0, "")
-        return (leader, self.greeting.members()[leader].client_address)
+            self.timer.look()
 
     def add_connection(self, connection: ClientConnection) -> None:
         """Take a client's connection: it has `hello_timeout_s` to say who it is."""
-        self.clients.add(connection)
+        self.table.add(connection)

@@ -1,20 +1,18 @@
-"""This server's own place in the cluster: how it comes to have one, and why it has to stop.
+"""This server's membership, from founding or joining a cluster to leaving it.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`, and told by
-`core/replica/greeting.py` what other members say.
+Pure: no I/O, no clock, no randomness.
 
-    no cluster yet   `founding` goes on until all first members have agreed on being one
-    a member         `founding` is None
-    none any more    `not_a_member` says why, and the server stops: it was removed, its data
-                     directory is not the one that the others know, or it joined and nobody has
-                     spoken to it since
+    founding   `founding` is set until all initial members agree to form a cluster
+    member     `founding` is None
+    stopped    `not_a_member` gives the reason: the member was removed, its data directory is not
+               the registered one, or its join was abandoned
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, ClassVar
+from collections.abc import Callable, Mapping
+from typing import ClassVar
 
 import attrs
 
@@ -24,13 +22,12 @@ from folkmoot.core.levels import Levels
 from folkmoot.core.raft import Configuration
 from folkmoot.core.reminder import Reminder
 from folkmoot.core.replica.founding import Founding, Introduction
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.ports import PeerPort, StoragePort
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.jobs import Adopt
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
 
 ALONE_S = 1.2
 """A new server that knows no others waits so long before it begins a cluster by itself. If it was a
@@ -71,7 +68,18 @@ class Standing:
     - `identity` is what is stored; nothing is told of what is not.
     """
 
-    def __init__(self, replica: Replica, identity: Identity) -> None:
+    def __init__(
+        self,
+        local: LocalMember,
+        identity: Identity,
+        storage: StoragePort,
+        peers: PeerPort,
+        on_founded: Callable[[], None],
+    ) -> None:
+        self._local = local
+        self._storage = storage
+        self._peers = peers
+        self._on_founded = on_founded
         self.identity = identity
         self.founding = None if identity.is_founded else Founding(identity)
         """None: the cluster has begun."""
@@ -79,12 +87,11 @@ class Standing:
         """The ids of clusters that lost their majority, and go on as this one."""
         self.not_a_member: NotAMember | None = None
         """Why this server has to stop."""
-        self._replica = replica
         self._is_storing = False
         self._reminder: Reminder | None = None
         self._begins_at: float | None = None
         """A server that knows no others begins a cluster then."""
-        has_members = identity.node_id in replica.raft.configuration.members
+        has_members = identity.node_id in self._local.raft.configuration.members
         self._joined_at = None if self.founding or has_members else math.inf
         """Since when this server, which has joined, has heard no leader; infinity: not a turn yet.
         None: it knows the members.
@@ -124,12 +131,12 @@ class Standing:
                 f"it belongs to cluster {theirs.cluster_id.hex()}, which has this server as its "
                 f"member {member!r:.20}. If the data directory was lost, let it --join"
             )
-            self._begins_at = self._replica.clock() + CLAIM_S
+            self._begins_at = self._local.clock() + CLAIM_S
 
     def silent(self, node_id: NodeId, directory_id: bytes) -> None:
         """The link of another member has ended."""
         if self.founding is not None and self.founding.silent(node_id, directory_id):
-            self._replica.peers.greet()
+            self._peers.greet()
 
     def refused(self, node_id: NodeId, code: str, message: str) -> None:
         """Another member refuses this server; it may be for good.
@@ -137,7 +144,7 @@ class Standing:
         Only a voter's word counts, where those are known: any client can have a server join. One
         that was restored from a backup waits: the old cluster may live on for a while.
         """
-        voters = self._replica.raft.configuration.voters
+        voters = self._local.raft.configuration.voters
         if voters and node_id not in voters:
             return
         is_restored = self.identity.restore_id != NEVER_RESTORED
@@ -186,21 +193,21 @@ class Standing:
         wanted = founding.next()
         if wanted is not None and now >= self._begins_at:
             self._is_storing = True
-            self._replica.storage.post(Adopt(wanted), lambda _: self._stored(wanted))
+            self._storage.post(Adopt(wanted), lambda _: self._stored(wanted))
         elif self._reminder.is_due(now):
-            self._replica.trace(WaitingForMembers(self.waiting()))
+            self._local.trace(WaitingForMembers(self.waiting()))
 
     def _notice_silence(self, now: float) -> None:
         """A newcomer knows no members before it has the snapshot, which may take hours. Stop where
         no leader speaks to it any more.
         """
         assert self._joined_at is not None, "it has members already"
-        if self._replica.raft.configuration.everyone:
+        if self._local.raft.configuration.everyone:
             self._joined_at = None
-        elif self._joined_at == math.inf or self._replica.raft.is_led(now):
+        elif self._joined_at == math.inf or self._local.raft.is_led(now):
             self._joined_at = now
         elif now >= self._joined_at + SPOKEN_TO_S:
-            own = self._replica.greeting.own
+            own = self._local.config.member()
             self.not_a_member = NotAMember(
                 f"the join was abandoned: no member has contacted this server for {SPOKEN_TO_S:g} "
                 f"s. Check that the members can reach {own.peer_address}, then restart it on an "
@@ -228,14 +235,14 @@ class Standing:
 
     def _stored(self, identity: Identity) -> None:
         """Tell it to the others, now that it is durable."""
-        replica, founding = self._replica, self.founding
+        founding = self.founding
         assert founding is not None, "stored when all was done"
         self._is_storing = False
         self.identity = founding.identity = identity
         if identity.is_founded:
             self.founding = None
-            replica.trace(ClusterFounded(identity.cluster_id))
+            self._local.trace(ClusterFounded(identity.cluster_id))
             configuration = Bootstrap.decode(identity.bootstrap).configuration
-            replica.raft.begin(configuration, replica.clock())
-            replica.clients.cluster_begun()
-        replica.peers.greet()
+            self._local.raft.begin(configuration, self._local.clock())
+            self._on_founded()
+        self._peers.greet()

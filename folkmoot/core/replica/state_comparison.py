@@ -17,17 +17,16 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping
 from itertools import chain, islice
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 import attrs
 
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import DIGEST_BYTES, DIGESTS_MAX, Digests, encode_digests
+from folkmoot.core.replica.ports import Post
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
-
-if TYPE_CHECKING:
-    from folkmoot.core.replica.replica import Replica
 
 ROUND_MS = 5000
 ROUND_WORK_S = 0.005
@@ -41,6 +40,8 @@ ROUNDS_KEPT = 4
 """A member that is further behind than this is not compared with."""
 DIFFERING_MAX = 1024
 """Resources that are remembered to differ."""
+LISTED_MAX = 20
+"""Differing resources that a status names."""
 UNREAD = bytes(DIGEST_BYTES)
 _GOLDEN = 0x9E3779B9
 """The golden ratio as a share of 2**32. Its multiples spread evenly, also every second or tenth of
@@ -68,9 +69,10 @@ class StatesDiffer(TraceEvent):
 class StateComparison:
     """This member's digests, those of the others, and where they differ."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self.due_at = _next(replica.multiplexer.time, ROUND_MS)
+    def __init__(self, local: LocalMember, post: Post) -> None:
+        self._local = local
+        self._post = post
+        self.due_at = _next(self._local.multiplexer.time, ROUND_MS)
         """The log time from which on `take` is to be called behind a batch."""
         self._own: dict[int, Digests] = {}
         """Of the last rounds, by entry."""
@@ -82,18 +84,22 @@ class StateComparison:
 
     def differing(self) -> dict[int, list[NodeId]]:
         """Return by resource the members that had another state when it was last compared."""
-        resources = self._replica.multiplexer.directory.resources
-        members = self._replica.raft.configuration.members
+        resources = self._local.multiplexer.directory.resources
+        members = self._local.raft.configuration.members
         found = {i: sorted(ids & members.keys()) for i, ids in self._differing.items()}
         return {i: ids for i, ids in found.items() if ids and i in resources}
 
+    def status(self) -> dict[str, object]:
+        """Return this part of the server's status."""
+        resources, found = self._local.multiplexer.directory.resources, self.differing()
+        return {"differing": len(found), "differing_resources": _named(resources, found)}
+
     def take(self) -> None:
         """Take and send the digests of the round that the last batch has begun."""
-        replica = self._replica
-        state, members = replica.multiplexer, replica.raft.configuration.members
+        state, members = self._local.multiplexer, self._local.raft.configuration.members
         self.due_at = _next(state.time, ROUND_MS)
-        others = sorted(members.keys() - {replica.node_id})
-        if not others or replica.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
+        others = sorted(members.keys() - {self._local.node_id})
+        if not others or self._local.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
             return  # an old log is applied as fast as can be
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
         self._resting = {i: until for i, until in self._resting.items() if until > state.time}
@@ -103,7 +109,7 @@ class StateComparison:
             del self._own[next(iter(self._own))]
         frame = encode_digests(state.index, digests)
         for node_id in others:
-            replica.post(node_id, frame)
+            self._post(node_id, frame)
         for node_id, (index, theirs) in self._heard.items():
             if index == state.index:
                 self._compare(node_id, index, theirs)
@@ -112,11 +118,11 @@ class StateComparison:
         """Take the digests that another member had at an entry."""
         if index in self._own:
             self._compare(sender, index, theirs)
-        elif sender in self._replica.raft.configuration.members:
+        elif sender in self._local.raft.configuration.members:
             self._heard[sender] = index, theirs
 
     def _digests(self) -> Digests:
-        state, clock = self._replica.multiplexer, self._replica.clock
+        state, clock = self._local.multiplexer, self._local.clock
         window = _window(state.directory.resources, state.time // ROUND_MS)
         found = {resource.id: UNREAD for resource in window}
         began = now = clock()
@@ -132,7 +138,7 @@ class StateComparison:
         return found
 
     def _compare(self, member: NodeId, index: int, theirs: Digests) -> None:
-        resources = self._replica.multiplexer.directory.resources
+        resources = self._local.multiplexer.directory.resources
         for resource_id, digest in self._own[index].items():
             # One that is missing there differs. Of one that is missing here, that member tells.
             other = theirs.get(resource_id, b"" if _covers(theirs, resource_id) else UNREAD)
@@ -144,7 +150,12 @@ class StateComparison:
                     known.discard(member)
             elif member not in known and (known or len(self._differing) < DIFFERING_MAX):
                 self._differing[resource_id] = known | {member}
-                self._replica.trace(StatesDiffer(resources[resource_id].describe(), member, index))
+                self._local.trace(StatesDiffer(resources[resource_id].describe(), member, index))
+
+
+def _named(resources: Mapping[int, Resource], found: Mapping[int, object]) -> list[object]:
+    first = sorted(found)[:LISTED_MAX]
+    return [{"name": resources[i].name, "id": i, "members": found[i]} for i in first]
 
 
 def _next(time: int, period_ms: int) -> int:

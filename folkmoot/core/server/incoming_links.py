@@ -78,7 +78,7 @@ class _ClientLink:
         self.owner.wake()
 
     def on_room(self) -> None:
-        self.owner.replica.clients.has_room(self.connection)
+        self.owner.replica.clients.answers.has_room(self.connection)
         self.owner.wake()
 
     def on_closed(self, link: Link, reason: str) -> None:
@@ -88,7 +88,9 @@ class _ClientLink:
         if self.connection.greeted:
             clients.backlog.end(self.connection)
         else:
-            clients.closed(self.connection)  # nobody waits for what its frames would give to do
+            clients.table.closed(
+                self.connection
+            )  # nobody waits for what its frames would give to do
         self.owner.wake()
 
 
@@ -171,7 +173,7 @@ class IncomingLinks:
     def accept_client(self, link: Link) -> Receiver:
         """Let a client in, or refuse it with the reason."""
         link.immediate, link.farewell = True, refusal
-        clients, most = self.replica.clients, self.replica.connections_max
+        clients, most = self.replica.clients, self.replica.table.limit
         connection = ClientConnection(link, clients.answers.unflushed, origin_of(link.remote))
         is_local = link.identity is None and self.replica.config.is_embedded
         connection.identity = LOCAL if is_local else link.identity or ""
@@ -179,9 +181,9 @@ class IncomingLinks:
         client = _ClientLink(self, link, connection, self._clock())
         link.on_room = client.on_room
         if self.is_closing:
-            clients.refuse(connection, Overloaded("this server is stopping"))
-        elif len(clients.connections) >= most and not self._make_room(connection):
-            clients.refuse(connection, Overloaded(f"{most} clients are connected, the limit"))
+            clients.table.refuse(connection, Overloaded("this server is stopping"))
+        elif len(clients.table.connections) >= most and not self._make_room(connection):
+            clients.table.refuse(connection, Overloaded(f"{most} clients are connected, the limit"))
         else:
             self.replica.add_connection(connection)
             self.client_links[client] = None
@@ -249,10 +251,10 @@ class IncomingLinks:
         proved nothing yet takes no place from who has.
         """
         clients = self.replica.clients
-        greatest, most = None, clients.origins[newcomer.origin] + 1
+        greatest, most = None, clients.table.origins[newcomer.origin] + 1
         for client in list(islice(self.client_links, LOOKS_MAX)):
             connection = client.connection
-            if connection not in clients.connections:
+            if connection not in clients.table.connections:
                 continue  # it is leaving already
             is_above = newcomer.needs_token and connection.identity
             if is_above or self.replica.snapshots.backups.is_saving(connection):
@@ -260,20 +262,20 @@ class IncomingLinks:
                 continue
             if connection.session_id:
                 self.client_links.move_to_end(client)
-                if clients.origins[connection.origin] > most:
-                    greatest, most = client, clients.origins[connection.origin]
+                if clients.table.origins[connection.origin] > most:
+                    greatest, most = client, clients.table.origins[connection.origin]
                 continue
             if client.is_greeted:
                 text = "this server is full: a connection without a session gives way to others"
-                clients.refuse(connection, Overloaded(text))
+                clients.table.refuse(connection, Overloaded(text))
             else:
-                clients.closed(connection)
+                clients.table.closed(connection)
                 client.link.abort("it said nothing, and others came")
             self.client_links.pop(client, None)
             return True
         if greatest is not None:
             text = f"this server is full, and {most} clients come from {greatest.connection.origin}"
-            clients.refuse(
+            clients.table.refuse(
                 greatest.connection, Overloaded(f"{text}: this one gives way to another")
             )
             self.client_links.pop(greatest, None)
@@ -378,7 +380,7 @@ class IncomingLinks:
             text = (
                 "this server is full of unfinished frames, and this client's is among the largest"
             )
-            self.replica.clients.refuse(client.connection, Overloaded(text))
+            self.replica.table.refuse(client.connection, Overloaded(text))
 
 
 def refusal(error: FolkmootError) -> bytes:

@@ -275,13 +275,16 @@ class Server:
         if self.transport.identity:
             self.replica.greeting.present(self.transport.identity)
         self.replica.member_types.begins_list = True
-        self.replica.trace, self.replica.timings.report = self._log_trace, self._log_slow
+        self.replica.local.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         self._check_members(raft.configuration)
         reserve_bytes = config.storage.memory_reserve_bytes
         if reserve_bytes:
             self.replica.free_memory = FreeMemory(2 * reserve_bytes)
-        self.replica.version, self.replica.self_report = __version__, self._self_report
+        self.replica.report.version, self.replica.report.self_report = (
+            __version__,
+            self._self_report,
+        )
         # One that others have been members of is no mistake, however old its --join is.
         present, first = raft.configuration, Bootstrap.decode(store.identity.bootstrap)
         was_alone = present.is_alone(config.node_id) and present.last_id == config.node_id
@@ -416,9 +419,9 @@ class Server:
 
     def _limit_connections(self) -> None:
         """Take no more clients than there are file descriptors for."""
-        wanted, room = self.replica.connections_max, self.transport.room()
+        wanted, room = self.replica.table.limit, self.transport.room()
         if room < wanted:
-            self.replica.connections_max = room
+            self.replica.table.limit = room
             log.warning(
                 "%d clients may connect, not %d (limits.connections_max): the open file limit is "
                 "too low; raise it (ulimit -n, LimitNOFILE)",
@@ -490,7 +493,7 @@ class Server:
             replica.durable(number, now)
         if disk.answers:
             disk.take_answers()
-            replica.upkeep.look()
+            replica.timer.look()
         if self._peer_changes:
             self._take_peer_changes()
         if incoming.inbox:
@@ -546,6 +549,4 @@ class Server:
 
     def status(self) -> dict[str, object]:
         """This server's status, as the admin operation of that name gives it."""
-        from folkmoot.core.replica.status import status
-
-        return status(self.replica, self.clock())
+        return self.replica.report.status(self.clock())

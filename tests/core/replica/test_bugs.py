@@ -49,7 +49,7 @@ def test_bug_c6_a_pause_after_the_first_look_at_the_lease_holds_the_read_back(
     client, replica = Client(world, world.leader_id), world.leader.replica
     client.tell(encode(FrameType.READ, 1, "lease", 0, 0, [GET]))
     turn_began = world.now
-    replica.clients.backlog.turn(turn_began)
+    replica.clients.backlog.turn(turn_began, replica.clients.frames)
     assert replica.reads.leased
     world.now += pause_s
     replica.turn(turn_began)

@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.standing import Standing
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
@@ -71,7 +71,7 @@ def test_a_drained_server_sends_its_clients_away_and_takes_no_new_ones() -> None
     world = served()
     first, second = Client(world), Client(world)
     world[1].replica.greeting.change(is_drained=True)
-    first.clients.send_away(1)
+    first.clients.table.send_away(1)
     assert ("drained" in first.link.reason, second.link.reason) == (True, "")
     assert "it takes no sessions" in connected(world, HELLO + OPEN).reason
 
@@ -81,9 +81,9 @@ def test_news_go_only_to_those_who_have_said_hello() -> None:
     silent, greeted = connected(world), connected(world, HELLO)
     clients = world[1].replica.clients
     greeted.writes.clear()
-    clients.members_changed()
-    clients.leader_changed()
-    clients.cluster_begun()
+    world[1].replica.client_handshake.members_changed()
+    world[1].replica.client_handshake.leader_changed()
+    clients.table.cluster_begun()
     kinds = [kind for kind, _, _ in FrameReader(1 << 20).feed(b"".join(greeted.writes))]
     assert kinds == [FrameType.MEMBERS, FrameType.LEADER, FrameType.REFUSED]
     assert (silent.writes, silent.reason) == ([], "")
@@ -94,9 +94,9 @@ def test_the_log_says_how_the_connection_of_an_expired_session_was(is_connected:
     world = served()
     connected(world, HELLO + OPEN)
     replica = world[1].replica
-    ((session_id, connection),) = replica.clients.by_session.items()
+    ((session_id, connection),) = replica.table.by_session.items()
     if not is_connected:
-        replica.clients.closed(connection)
+        replica.table.closed(connection)
     world.run(10.0)
     (report,) = replica.multiplexer.journal.ended[session_id].reports
     assert report.what == (SILENT if is_connected else DISCONNECTED)
@@ -107,7 +107,7 @@ def test_a_server_whose_cluster_has_not_begun_does_not_call_it_another_one(
 ) -> None:
     """That would end a client which checks this address, though it may be of its own cluster."""
     world = served()
-    monkeypatch.setattr(Replica, "cluster_id", b"")
+    monkeypatch.setattr(Standing, "cluster_id", b"")
     link = connected(world, encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""))
     ((kind, _, body),) = FrameReader(1 << 20).feed(b"".join(link.writes))
     assert decode(kind, body)[0] == "unavailable"

@@ -10,9 +10,9 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.errors import Overloaded
-from folkmoot.core.replica import client_output, status
+from folkmoot.core.replica import admin_requests, client_output
+from folkmoot.core.replica.admin_requests import ADMIN_WORK
 from folkmoot.core.replica.client_output import TURN_BYTES, TURN_S
-from folkmoot.core.replica.clients import ADMIN_WORK
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.replica import APPLY_S
 from folkmoot.core.snapshot import compaction_policy
@@ -82,7 +82,7 @@ def test_who_does_not_read_is_told_no_more_and_goes_on_where_it_stopped() -> Non
     assert (slow.answered, values(slow, 1)) == (1, [])
     assert not slow.clients.answers.ready, "the loop does not turn for a link without room"
     slow.link.is_full = False
-    slow.clients.has_room(slow.connection)
+    slow.clients.answers.has_room(slow.connection)
     world.step()
     assert (slow.answered, values(slow, 1)) == (3, [BIG])
 
@@ -342,7 +342,7 @@ def test_a_client_that_is_refused_with_a_full_link_is_not_counted_any_more() -> 
     world = served(unsent_bytes_max=1 << 20)
     client = Client(world)
     client.link.is_full, client.link.unsent_bytes = True, 300_000
-    client.clients.refuse(client.connection, Overloaded("full"))
+    client.clients.table.refuse(client.connection, Overloaded("full"))
     world.step()
     assert not client.clients.answers._full
 
@@ -355,7 +355,7 @@ def test_a_link_that_has_room_again_holds_nothing() -> None:
         client.connection.send(FrameType.LEADER, 1, "")
         world.step()
         client.link.is_full = False
-        client.clients.has_room(client.connection)
+        client.clients.answers.has_room(client.connection)
     assert client.link.reason == ""
 
 
@@ -381,7 +381,7 @@ def test_who_is_sent_away_in_the_middle_of_an_answer_is_told_no_more() -> None:
     client.send(read(1, *[[MAP, "get", ["k"]]] * 50))
     world.step()
     link.is_full = False
-    client.clients.has_room(client.connection)
+    client.clients.answers.has_room(client.connection)
     world.step()
     assert "has not read for the longest" in link.reason
     assert not client.clients.answers.ready
@@ -446,13 +446,13 @@ def test_thousands_are_told_who_leads_in_several_turns_where_the_processor_is_bu
     for client in clients:
         client.link.writes.clear()
     times = itertools.count(world.now, 0.6 * TURN_S)
-    replica.clock, clock = lambda: next(times), replica.clock
-    replica.clients.leader_changed()
+    replica.local.clock, clock = lambda: next(times), replica.local.clock
+    replica.client_handshake.leader_changed()
     replica.turn(world.now)
     told = [client for client in clients if client.heard(FrameType.LEADER)]
     assert 0 < len(told) < 200
     assert replica.due_at <= world.now, "the next turn follows at once"
-    replica.clock = clock
+    replica.local.clock = clock
     world.step()
     assert all(len(client.heard(FrameType.LEADER)) == 1 for client in clients)
 
@@ -468,7 +468,7 @@ def test_many_small_frames_for_one_client_do_not_make_a_long_turn() -> None:
     world.run(1.0)
     client.link.writes.clear()
     client.link.is_full = False
-    client.clients.has_room(client.connection)
+    client.clients.answers.has_room(client.connection)
     indexes: list[int] = []
     while client.clients.answers.ready:
         client.link.writes.clear()
@@ -482,12 +482,14 @@ def test_many_small_frames_for_one_client_do_not_make_a_long_turn() -> None:
 
 def test_a_long_answer_to_an_operator_is_much_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a question of 30 bytes that, asked again and again, cost a cluster its leader."""
-    monkeypatch.setattr(status, "ANSWER_BYTES_PER_WORK", 1)
+    monkeypatch.setattr(admin_requests, "ANSWER_BYTES_PER_WORK", 1)
     client = Client(served())
     client.send((FrameType.ADMIN, 0, encode(FrameType.ADMIN, 1, "status", [])[6:]))
     client.world.step()
     (answer,) = client.heard(FrameType.ADMIN_RESULT)
-    assert client.clients.backlog.work > ADMIN_WORK + len(encode(FrameType.ADMIN_RESULT, *answer))
+    assert client.clients.backlog.meter.work > ADMIN_WORK + len(
+        encode(FrameType.ADMIN_RESULT, *answer)
+    )
 
 
 def test_of_very_many_reads_that_are_due_the_rest_is_answered_at_once(

@@ -59,7 +59,7 @@ class Client:
         self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand"))
         if not opens:
             return
-        secret = b"secret %9d" % len(self.clients.connections)
+        secret = b"secret %9d" % len(self.clients.table.connections)
         self.tell(encode(FrameType.OPEN_SESSION, secret, 1000_000, "by hand"))
         world.until(lambda: self.heard(FrameType.SESSION))
         self.session_id = self.heard(FrameType.SESSION)[0][0]
@@ -118,7 +118,7 @@ def test_a_client_that_sends_much_is_taken_in_shares_and_not_read_meanwhile() ->
     world.step()
     assert greedy.link.paused
     assert not neighbour.link.paused
-    assert backlog.work <= 2 * SHARE
+    assert backlog.meter.work <= 2 * SHARE
     world.until(lambda: neighbour.answered == 1, 3 * 0.01)
     assert greedy.answered < 4000
     world.until(lambda: greedy.answered == 4000)
@@ -132,11 +132,11 @@ def test_a_turn_has_an_end_and_the_next_begins_with_who_had_to_wait() -> None:
     for client in clients:
         client.send(client.commands(*[ADD] * 1000))
     backlog = clients[0].clients.backlog
-    backlog.turn(world.now)
-    assert TURN <= backlog.work <= TURN + SHARE
+    backlog.turn(world.now, world[1].replica.clients.frames)
+    assert TURN <= backlog.meter.work <= TURN + SHARE
     assert [client.link.paused for client in clients] == [False] * 5 + [True] * 7
     clients[0].send(clients[0].commands(*[ADD] * 1000))
-    backlog.turn(world.now)
+    backlog.turn(world.now, world[1].replica.clients.frames)
     assert [client.link.paused for client in clients] == [True, *[False] * 9, True, True]
     assert backlog.is_due
     world.until(lambda: all(client.answered >= 1000 for client in clients))
@@ -150,7 +150,7 @@ def test_commands_wait_with_their_client_while_many_bytes_of_it_are_under_way() 
     for _ in range(20):
         client.send(client.commands(put))
     for _ in range(20):
-        client.clients.backlog.turn(world.now)
+        client.clients.backlog.turn(world.now, client.clients.frames)
         assert outstanding.size_bytes <= WINDOW_BYTES
     assert client.link.paused
     assert not client.clients.backlog.is_due, "or the loop would spin until there is an answer"
@@ -164,7 +164,7 @@ def test_what_a_client_sent_before_it_left_still_counts() -> None:
     client.send(client.commands(ADD), client.commands(ADD))
     client.clients.backlog.end(client.connection)
     world.step()
-    assert client.connection not in client.clients.connections
+    assert client.connection not in client.clients.table.connections
     other.send(other.commands(ADD))
     world.until(lambda: other.answered == 1)
     assert other.answers[1][1][0] == 3
@@ -177,12 +177,12 @@ def test_who_leaves_does_not_stay_until_its_commands_are_answered() -> None:
     client.send(*(client.commands(put) for _ in range(20)))
     backlog = client.clients.backlog
     while backlog.is_due:
-        backlog.turn(world.now)
+        backlog.turn(world.now, world[1].replica.clients.frames)
     assert client.link.paused
     backlog.end(client.connection)
     assert backlog.is_due, "or it would stay until somebody else sends something"
-    backlog.turn(world.now)
-    assert client.connection not in client.clients.connections
+    backlog.turn(world.now, world[1].replica.clients.frames)
+    assert client.connection not in client.clients.table.connections
     assert not backlog.is_due
     assert not backlog._paused, "nothing is kept of who has left"
 
@@ -347,10 +347,10 @@ def test_a_turn_is_short_however_long_little_work_takes() -> None:
     for client in clients:
         client.acknowledge()
     times = itertools.count(world.now, 0.6 * TURN_S)
-    replica.clock, clock = lambda: next(times), replica.clock
-    replica.clients.backlog.turn(world.now)
+    replica.local.clock, clock = lambda: next(times), replica.local.clock
+    replica.clients.backlog.turn(world.now, replica.clients.frames)
     assert 0 < len(replica.clients.backlog.waiting) < 300
-    replica.clock = clock
+    replica.local.clock = clock
     world.run(0.2)
     assert all(client.heard(FrameType.KEPT) for client in clients)
 
@@ -398,9 +398,9 @@ def test_the_sign_of_an_earlier_connection_is_none_of_a_later_one() -> None:
     later = resumed(world, new)
     world.until(lambda: later.heard(FrameType.KEPT))
     later.link.writes.clear()
-    later.clients.kept(Kept(new.session_id, earlier, 50))
+    world[1].replica.sessions.kept(Kept(new.session_id, earlier, 50))
     later.clients.answers.flush()
     assert later.heard(FrameType.KEPT) == []
-    later.clients.kept(Kept(new.session_id, later.connection.sign, 51))
+    world[1].replica.sessions.kept(Kept(new.session_id, later.connection.sign, 51))
     later.clients.answers.flush()
     assert later.heard(FrameType.KEPT) == [[RESUMED, 51]]

@@ -16,52 +16,28 @@ from folkmoot.core.client_frames import (
     encode,
     encode_commands,
 )
-from folkmoot.core.config import LimitsConfig, NodeConfig
+from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL
-from folkmoot.core.replica.clients import Clients
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.gatekeeper import Gatekeeper
-from folkmoot.core.replica.machine_versions import MemberTypes
-from folkmoot.core.replica.outstanding_commands import OutstandingCommands
-from folkmoot.core.replica.read_queue import ReadQueue
+from folkmoot.core.replica.replica import Replica
 from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
-from tests.core.replica.test_client_turns import Client, Link
+from tests.core.replica.test_client_turns import Client, Link, served
 from tests.core.replica.test_connection import FakeLink
 
 
 @attrs.define
-class FakeReplica:
-    """As much of a server as taking commands needs."""
+class FakeState:
+    """The part of the applied state that admission reads."""
 
-    config: NodeConfig
-    outstanding: OutstandingCommands
-    reads: ReadQueue = attrs.field(factory=ReadQueue)
-    node_id: int = 1
-    short: Shortage | None = None
-    is_drained: bool = False
     levels: Any = attrs.field(factory=lambda: {PROGRAM: PROGRAM_LEVEL})
-    member_types: MemberTypes = attrs.field(factory=MemberTypes)
-    upkeep: Any = attrs.field(factory=lambda: SimpleNamespace(look=lambda: None))
-    snapshots: Any = attrs.field(
-        factory=lambda: SimpleNamespace(backups=SimpleNamespace(forget=lambda connection: None))
-    )
-
-    gatekeeper: Gatekeeper = attrs.field(default=attrs.Factory(Gatekeeper, takes_self=True))
-
-    def shortage(self, now: float) -> Shortage | None:
-        return self.short
 
     @property
-    def multiplexer(self) -> FakeReplica:
-        return self
-
-    @property
-    def directory(self) -> FakeReplica:
+    def directory(self) -> FakeState:
         return self
 
     @property
@@ -87,20 +63,19 @@ class FakeReplica:
         return {1: SimpleNamespace(commands=SimpleNamespace(get=command))}
 
 
-def desk(window: int) -> tuple[Clients, ClientConnection, FakeLink]:
-    replica: Any = FakeReplica(
-        NodeConfig(limits=LimitsConfig(session_window=window)),
-        OutstandingCommands(1 << 20, 1 << 20, 1.0),
-    )
-    clients = Clients(replica)
+def desk(window: int) -> tuple[Replica, ClientConnection, FakeLink]:
+    replica = served(session_window=window)[1].replica
+    replica.local.multiplexer = FakeState()
     link = FakeLink()
-    connection = ClientConnection(link, clients.answers.unflushed, greeted=True, session_id=7)
+    connection = ClientConnection(
+        link, replica.clients.answers.unflushed, greeted=True, session_id=7
+    )
     replica.outstanding.attach(7, 1)
-    return clients, connection, link
+    return replica, connection, link
 
 
 def send(
-    clients: Clients,
+    replica: Replica,
     connection: ClientConnection,
     first: int,
     count: int,
@@ -109,8 +84,8 @@ def send(
 ) -> None:
     operations = [[1, name, []] for name in names or ["get"] * count]
     body = encode_commands(7, first, low_water, 0, operations)
-    clients.frames(connection, [(FrameType.COMMANDS, 0, body)], 0.0)
-    clients.answers.flush()
+    replica.clients.frames(connection, [(FrameType.COMMANDS, 0, body)], 0.0)
+    replica.clients.answers.flush()
 
 
 def refused(link: FakeLink) -> list[list[Any]]:
@@ -123,34 +98,34 @@ def refusals(link: FakeLink) -> list[int]:
 
 
 def test_commands_beyond_the_window_are_refused_from_the_first_of_them() -> None:
-    clients, connection, link = desk(window=4)
-    send(clients, connection, 1, 3)
-    send(clients, connection, 4, 2)
-    send(clients, connection, 6, 1)  # sent before the client learned of the refusal
+    replica, connection, link = desk(window=4)
+    send(replica, connection, 1, 3)
+    send(replica, connection, 4, 2)
+    send(replica, connection, 6, 1)  # sent before the client learned of the refusal
     assert refusals(link) == [4]
-    assert clients.replica.outstanding.in_flight(7) == 3
-    send(clients, connection, 4, 1)
-    assert clients.replica.outstanding.in_flight(7) == 4
+    assert replica.outstanding.in_flight(7) == 3
+    send(replica, connection, 4, 1)
+    assert replica.outstanding.in_flight(7) == 4
 
 
 def test_only_what_the_client_has_acknowledged_moves_the_window_on() -> None:
     """Reproduces a log that grew by 70 MiB in 10 s with commands that could never be applied: the
     answers of those before them were kept, as the client acknowledged none.
     """
-    clients, connection, link = desk(window=4)
-    send(clients, connection, 1, 4)
-    clients.replica.outstanding.answered(7, 4, 0.0)
-    send(clients, connection, 5, 1)
+    replica, connection, link = desk(window=4)
+    send(replica, connection, 1, 4)
+    replica.outstanding.answered(7, 4, 0.0)
+    send(replica, connection, 5, 1)
     assert refusals(link) == [5]
-    assert clients.replica.outstanding.in_flight(7) == 0
-    send(clients, connection, 5, 4, low_water=4)
+    assert replica.outstanding.in_flight(7) == 0
+    send(replica, connection, 5, 4, low_water=4)
     assert refusals(link) == [5]
-    assert clients.replica.outstanding.in_flight(7) == 4
+    assert replica.outstanding.in_flight(7) == 4
 
 
 def test_answers_that_a_client_cannot_have_make_no_room() -> None:
-    clients, connection, link = desk(window=4)
-    send(clients, connection, 1, 5, low_water=1 << 40)
+    replica, connection, link = desk(window=4)
+    send(replica, connection, 1, 5, low_water=1 << 40)
     assert refusals(link) == [1]
 
 
@@ -159,13 +134,17 @@ def test_a_frame_with_too_many_operations_is_refused_before_it_is_decoded(
     frame_type: FrameType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces frames of 200,000 tiny commands, each of which kept a server busy for seconds."""
-    clients, connection, link = desk(window=4096)
-    monkeypatch.setattr(clients, "refuse", lambda _, error: link.writes.append(str(error).encode()))
+    replica, connection, link = desk(window=4096)
+    monkeypatch.setattr(
+        replica.table, "refuse", lambda _, error: link.writes.append(str(error).encode())
+    )
     operations = [[1, "", []]] * 1025
     body = encode_commands(7, 1, 0, 0, operations)
     if frame_type is FrameType.READ:
         body = pack([1, "linearizable", 0, 0, operations])
-    clients.frames(connection, [(frame_type, 0, body[:-1])], 0.0)  # decoding would fail at its end
+    replica.clients.frames(
+        connection, [(frame_type, 0, body[:-1])], 0.0
+    )  # decoding would fail at its end
     assert b"1025 operations in one frame, 1024 are allowed (frame_operations_max" in link.writes[0]
 
 
@@ -173,84 +152,84 @@ def test_a_session_cannot_be_resumed_from_before_its_first_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Reproduces a log that grew for ever: commands from sequence 0 on are never in order."""
-    clients, _, link = desk(window=4)
+    replica, _, link = desk(window=4)
     errors: list[str] = []
-    monkeypatch.setattr(clients, "refuse", lambda _, error: errors.append(str(error)))
-    newcomer = ClientConnection(link, clients.answers.unflushed, greeted=True)
-    clients.frames(newcomer, [(FrameType.RESUME_SESSION, 0, pack([7, b"s" * 16, 0, 0]))], 0.0)
+    monkeypatch.setattr(replica.table, "refuse", lambda _, error: errors.append(str(error)))
+    newcomer = ClientConnection(link, replica.clients.answers.unflushed, greeted=True)
+    replica.clients.frames(
+        newcomer, [(FrameType.RESUME_SESSION, 0, pack([7, b"s" * 16, 0, 0]))], 0.0
+    )
     assert "from sequence 0" in errors[0]
-    assert not clients.replica.reads.unconfirmed
+    assert not replica.reads.unconfirmed
 
 
 def test_a_command_that_is_wrong_is_marked_in_its_place() -> None:
-    clients, connection, link = desk(window=100)
-    send(clients, connection, 1, 3, "set", "wrong", "set")
-    assert taken(clients) == [["set", "refuse", "set"]]
+    replica, connection, link = desk(window=100)
+    send(replica, connection, 1, 3, "set", "wrong", "set")
+    assert taken(replica) == [["set", "refuse", "set"]]
     assert refused(link) == []
 
 
 # while the leader's disk is low
 
 
-def short_desk() -> tuple[Clients, ClientConnection, FakeLink]:
-    clients, connection, link = desk(window=100)
-    replica: Any = clients.replica
-    replica.short = Shortage(2, 900, 1000)
-    return clients, connection, link
+def short_desk() -> tuple[Replica, ClientConnection, FakeLink]:
+    replica, connection, link = desk(window=100)
+    replica.gate._shortage = lambda now: Shortage(2, 900, 1000)
+    return replica, connection, link
 
 
-def taken(clients: Clients) -> list[list[str]]:
+def taken(replica: Replica) -> list[list[str]]:
     """Names of the operations that wait for the log, frame by frame."""
-    groups = clients.replica.outstanding.sessions[7].groups
+    groups = replica.outstanding.sessions[7].groups
     return [[operation[1] for operation in group.decoded] for _, group in groups]
 
 
 def test_commands_that_free_nothing_are_refused_and_use_no_sequence() -> None:
-    clients, connection, link = short_desk()
+    replica, connection, link = short_desk()
     for _ in range(3):  # a client that tries again and again
-        send(clients, connection, 1, 2, "set", "set")
+        send(replica, connection, 1, 2, "set", "set")
     assert [fields[:2] for fields in refused(link)] == [[1, "storage_full"]] * 3
     assert "900 bytes are free on the disk of server 2" in refused(link)[0][2]
-    assert taken(clients) == []
-    assert clients.replica.outstanding.expected(7) == 1
+    assert taken(replica) == []
+    assert replica.outstanding.expected(7) == 1
 
 
 def test_commands_that_free_are_taken_and_those_beside_them_are_marked() -> None:
-    clients, connection, link = short_desk()
-    send(clients, connection, 1, 1, "free")
-    send(clients, connection, 2, 3, "set", "free", "set")
-    assert taken(clients) == [["free"], ["no_room", "free", "no_room"]]
+    replica, connection, link = short_desk()
+    send(replica, connection, 1, 1, "free")
+    send(replica, connection, 2, 3, "set", "free", "set")
+    assert taken(replica) == [["free"], ["no_room", "free", "no_room"]]
     assert refused(link) == []
-    assert clients.replica.outstanding.expected(7) == 5
+    assert replica.outstanding.expected(7) == 5
 
 
 def test_what_does_not_exist_may_be_on_its_way_only_behind_other_commands() -> None:
     """Else who tries again and again to free what is not there would make the log grow."""
-    clients, connection, link = short_desk()
-    send(clients, connection, 1, 1, "free new")
+    replica, connection, link = short_desk()
+    send(replica, connection, 1, 1, "free new")
     assert refusals(link) == [1]
-    send(clients, connection, 1, 1, "free")
-    send(clients, connection, 2, 1, "free new")
-    assert taken(clients) == [["free"], ["free new"]]
+    send(replica, connection, 1, 1, "free")
+    send(replica, connection, 2, 1, "free new")
+    assert taken(replica) == [["free"], ["free new"]]
 
 
 def test_what_was_sent_behind_a_refused_frame_may_come_again() -> None:
-    clients, connection, link = short_desk()
-    send(clients, connection, 1, 1, "set")
-    send(clients, connection, 2, 1, "free")  # the client has not heard yet
-    assert taken(clients) == []
-    send(clients, connection, 1, 1, "free")
-    assert taken(clients) == [["free"]]
+    replica, connection, link = short_desk()
+    send(replica, connection, 1, 1, "set")
+    send(replica, connection, 2, 1, "free")  # the client has not heard yet
+    assert taken(replica) == []
+    send(replica, connection, 1, 1, "free")
+    assert taken(replica) == [["free"]]
     assert refusals(link) == [1]
 
 
 def test_when_there_is_room_again_the_next_frame_is_taken() -> None:
-    clients, connection, _ = short_desk()
-    send(clients, connection, 1, 1, "set")
-    replica: Any = clients.replica
-    replica.short = None
-    send(clients, connection, 1, 1, "set")
-    assert taken(clients) == [["set"]]
+    replica, connection, _ = short_desk()
+    send(replica, connection, 1, 1, "set")
+    replica.gate._shortage = lambda now: None
+    send(replica, connection, 1, 1, "set")
+    assert taken(replica) == [["set"]]
 
 
 def test_what_may_be_in_the_log_already_is_never_refused() -> None:
@@ -258,32 +237,33 @@ def test_what_may_be_in_the_log_already_is_never_refused() -> None:
 
     Once it was answered something here, it sends only what is new.
     """
-    clients, connection, link = short_desk()
+    replica, connection, link = short_desk()
     connection.resumed_at = 4
-    clients.replica.outstanding.attach(7, 4)
-    send(clients, connection, 4, 2, "set", "set", low_water=3)
-    assert taken(clients) == [["no_room", "no_room"]]
-    send(clients, connection, 6, 1, "set", low_water=3)
-    assert taken(clients)[1:] == [["no_room"]], "no answer has reached the client yet"
-    send(clients, connection, 7, 1, "set", low_water=4)
+    replica.outstanding.attach(7, 4)
+    send(replica, connection, 4, 2, "set", "set", low_water=3)
+    assert taken(replica) == [["no_room", "no_room"]]
+    send(replica, connection, 6, 1, "set", low_water=3)
+    assert taken(replica)[1:] == [["no_room"]], "no answer has reached the client yet"
+    send(replica, connection, 7, 1, "set", low_water=4)
     assert refusals(link) == [7]
 
 
 def test_the_end_of_an_older_connection_does_not_take_a_sessions_opening_with_it() -> None:
     """Reproduces a client that waited for ever: it had asked again, over another connection."""
-    clients, _, _ = desk(window=4)
+    replica, _, _ = desk(window=4)
     first, second = (
-        ClientConnection(FakeLink(), clients.answers.unflushed, greeted=True) for _ in range(2)
+        ClientConnection(FakeLink(), replica.clients.answers.unflushed, greeted=True)
+        for _ in range(2)
     )
     opening = (FrameType.OPEN_SESSION, 0, pack([b"s" * 16, 5000, "somebody"]))
     for connection in (first, second):
-        clients.frames(connection, [opening], 0.0)
-    clients.closed(first)
-    assert list(clients.replica.outstanding.opens) == [second.opening]
-    assert clients._opening == {second.opening: second}
-    clients.closed(second)
-    assert not clients.replica.outstanding.opens, "nobody waits for it any more"
-    assert not clients._opening
+        replica.clients.frames(connection, [opening], 0.0)
+    replica.table.closed(first)
+    assert list(replica.outstanding.opens) == [second.opening]
+    assert replica.sessions._opening == {second.opening: second}
+    replica.table.closed(second)
+    assert not replica.outstanding.opens, "nobody waits for it any more"
+    assert not replica.sessions._opening
 
 
 def test_only_a_client_with_a_session_may_send_large_frames() -> None:

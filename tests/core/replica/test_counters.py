@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.replica.status import metrics
 from folkmoot.core.state.apply_results import Flooded
 from folkmoot.core.state.sessions import encode_close, encode_open
 from tests.core.members import Members
@@ -22,7 +21,7 @@ def said(world: Members, name: str) -> list[object]:
     """By each member, the leader first."""
     world.settle()
     members = sorted(world.up, key=lambda one: one is not world.leader)
-    return [metrics(one.replica, world.now)[name] for one in members]
+    return [one.replica.report.metrics(world.now)[name] for one in members]
 
 
 def lose_a_session(world: Members) -> None:
@@ -64,7 +63,7 @@ def test_the_leader_names_a_resource_that_had_too_much_to_tell(
     world.do([named("x"), "watch", []])
     monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", 0)
     for one in world.up:
-        monkeypatch.setattr(one.replica, "trace", traced.append)
+        monkeypatch.setattr(one.replica.local, "trace", traced.append)
     world.do(*[[named("x"), "add", [1]]] * 3)
     world.settle()
     (told,) = [str(one) for one in traced if isinstance(one, Flooded)]
@@ -75,4 +74,4 @@ def test_broken_resources_are_counted_and_not_named() -> None:
     world = cluster(1)
     world.do([named("wages"), "add", [1]], [named("wages"), "fault", ["raise"]])
     assert said(world, "broken") == [1]
-    assert "wages" not in str(metrics(world[1].replica, world.now))
+    assert "wages" not in str(world[1].replica.report.metrics(world.now))

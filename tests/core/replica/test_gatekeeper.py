@@ -9,7 +9,7 @@ import pytest
 from folkmoot.core.audit import Audited
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode_commands
 from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.core.replica.status import ADMIN_OPERATIONS, metrics
+from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS
 from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.core.types import NodeId
@@ -251,7 +251,7 @@ def test_each_denial_is_counted_once_by_the_server_that_was_asked() -> None:
     Caller(world, token="c:wrong")
     Caller(world, "client/root").ask(FrameType.ADMIN, 1, "drain", [False])  # audited, not denied
     world.members.settle()
-    assert [metrics(one.replica, 0)["access_denied"] for one in world.members.up] == [4, 0, 0]
+    assert [one.replica.report.metrics(0)["access_denied"] for one in world.members.up] == [4, 0, 0]
 
 
 def test_a_stolen_secret_and_a_refused_token_are_in_the_trail() -> None:

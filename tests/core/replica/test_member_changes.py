@@ -17,7 +17,6 @@ from folkmoot.core.raft.messages import VoteRequest
 from folkmoot.core.replica.member_changes import GIVE_UP_S, TRANSFER_REST, MemberChanges
 from folkmoot.core.replica.member_frames import decode_consensus
 from folkmoot.core.replica.standing import SPOKEN_TO_S
-from folkmoot.core.replica.status import drain, status
 from folkmoot.core.types import NodeId
 from tests.core.known import known_by
 from tests.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
@@ -252,7 +251,7 @@ def test_a_server_that_has_moved_never_names_its_old_address() -> None:
     mover.start()
     world.until(lambda: mover.replica.raft.role is Role.LEADER)
     assert present(world).members[NodeId(1)].client_address != "there:1"
-    said: Any = status(mover.replica, world.now)
+    said: Any = mover.replica.report.status(world.now)
     assert said["leader_address"] == said["members"][0]["client_address"] == "there:1"
 
 
@@ -276,7 +275,7 @@ def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
     """Reproduces a copied unit file that cut two members off."""
     world = cluster()
     wrong, right = [n for n in (1, 2, 3) if n != world.leader_id]
-    told = changes(world)._replica.greeting.told
+    told = changes(world)._greeting.told
     told[NodeId(wrong)] = attrs.evolve(
         told[NodeId(wrong)], peer_address=told[NodeId(right)].peer_address
     )
@@ -324,11 +323,11 @@ def test_a_server_with_priority_0_leads_only_where_nobody_else_can() -> None:
 def test_a_drained_server_neither_leads_nor_takes_sessions() -> None:
     world = cluster()
     drained = world.leader
-    assert drain(drained.replica, world.now, True) == {"sessions": 0, "leads": True}
+    assert drained.replica.member_requests.drain(world.now, True) == {"sessions": 0, "leads": True}
     world.until(lambda: world.leader_id != drained.node_id)
     world.run(10)
     assert world.leader_id != drained.node_id
-    drain(drained.replica, world.now, False)
+    drained.replica.member_requests.drain(world.now, False)
     assert not drained.replica.is_drained
 
 
@@ -343,7 +342,7 @@ def test_a_lost_voter_is_replaced_by_a_learner_of_its_zone_if_that_is_wanted() -
     restart(world, readers[1].node_id, zone="a")
     world.until(lambda: present(world).members[NodeId(readers[1].node_id)].zone == "a")
     if world.leader_id == 3:
-        drain(world[3].replica, world.now, True)
+        world[3].replica.member_requests.drain(world.now, True)
         world.until(lambda: world.leader_id != 3)
     world[3].kill()
     world.run(4)
@@ -426,12 +425,12 @@ def test_a_drained_server_of_the_highest_priority_does_not_lead_again() -> None:
     preferred = world.leader_id
     restart(world, preferred, priority=5)
     world.until(lambda: world.leader_id == preferred)
-    drain(world[preferred].replica, world.now, True)
+    world[preferred].replica.member_requests.drain(world.now, True)
     world.until(lambda: world.leader_id not in (0, preferred))
     other = world.leader_id
     world.run(30)
     assert world.leader_id == other
-    drain(world[preferred].replica, world.now, False)
+    world[preferred].replica.member_requests.drain(world.now, False)
     world.until(lambda: world.leader_id == preferred)
 
 
@@ -548,7 +547,7 @@ def test_the_only_one_with_a_priority_can_be_drained() -> None:
         restart(world, other, priority=0)
     world.run(2)
     assert world.leader is drained
-    drain(drained.replica, world.now, True)
+    drained.replica.member_requests.drain(world.now, True)
     world.until(lambda: world.leader_id != drained.node_id)
     world.run(10)
     assert world.leader_id != drained.node_id

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from folkmoot.core.replica import session_listing
-from folkmoot.core.replica.session_listing import owners, sessions
 from tests.core.replica.test_client_turns import ADD, Client, served
 
 
@@ -20,11 +19,14 @@ def test_sessions_are_listed_with_what_they_own_as_far_as_the_answer_has_room(
     holder.send(holder.commands(ADD, *locks))
     world.until(lambda: holder.answered == 3)
     replica = world[1].replica
-    rows = [(row["session_id"], row["open_resources"]) for row in sessions(replica, world.now)]
+    rows = [
+        (row["session_id"], row["open_resources"])
+        for row in replica.session_requests.sessions(world.now)
+    ]
     assert rows == [(holder.session_id, 3), (idle.session_id, 0)]
 
     def owned(after: int = 0, search: str = "hand") -> list[tuple[list[str], bool]]:
-        found: list[Any] = owners(replica, world.now, after, search, 10)
+        found: list[Any] = replica.session_requests.owners(world.now, after, search, 10)
         return [([one["name"] for one in row["owns"]], row["is_cut"]) for row in found]
 
     assert owned() == [(["a", "b"], False), ([], False)]

@@ -11,13 +11,13 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.replica import state_comparison
 from folkmoot.core.replica.member_frames import DIGESTS, DIGESTS_MAX, decode_digests
 from folkmoot.core.replica.state_comparison import (
+    LISTED_MAX,
     ROUND_MS,
     ROUNDS_KEPT,
     UNREAD,
     StatesDiffer,
     _covers,
 )
-from folkmoot.core.replica.status import BROKEN_MAX, metrics, status
 from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -102,7 +102,7 @@ def alarms(world: Members) -> dict[int, Any]:
 
 
 def blamed(world: Members, *answering: int) -> str:
-    said: Any = [(f"c{i}:1", status(world[i].replica, world.now)) for i in answering]
+    said: Any = [(f"c{i}:1", world[i].replica.report.status(world.now)) for i in answering]
     problems = problems_of(merge(said[0][1]["members"], said), MEASURES)
     (text,) = (text for state, text, _ in problems if state is State.CRITICAL and "same" in text)
     return text
@@ -126,7 +126,7 @@ def test_operators_are_told_the_resource_and_the_member() -> None:
     rounds(world)
     expected = "'c0' is not the same on member 2 as on members 1, 3"
     assert blamed(world, 1, 2, 3) == blamed(world, 1, 3) == expected
-    counted = metrics(world[1].replica, world.now)
+    counted = world[1].replica.report.metrics(world.now)
     assert counted["differing"] == 1
     assert "'c0'" not in str(counted)
 
@@ -159,8 +159,8 @@ def test_each_of_many_resources_has_its_turn(idle_rounds: int) -> None:
         world.run(idle_rounds * ROUND_MS / 1000)
         rounds(world)
     assert len(alarms(world)[1]) == count
-    said: Any = status(world[1].replica, world.now)
-    assert (said["differing"], len(said["differing_resources"])) == (count, BROKEN_MAX)
+    said: Any = world[1].replica.report.status(world.now)
+    assert (said["differing"], len(said["differing_resources"])) == (count, LISTED_MAX)
 
 
 def test_each_has_its_turn_where_there_is_time_for_only_one(monkeypatch: Any) -> None:

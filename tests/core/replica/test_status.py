@@ -6,7 +6,6 @@ import pytest
 
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.member_changes import TRANSFER_REST
-from folkmoot.core.replica.status import transfer_leader
 from tests.core.members import Members
 
 
@@ -15,14 +14,14 @@ def test_leadership_that_was_moved_stays_for_a_while() -> None:
     world = Members()
     world.start()
     first = world.elect()
-    transfer_leader(first.replica, world.now, 0)
+    first.replica.member_requests.transfer_leader(world.now, 0)
     with pytest.raises(Overloaded, match=r"moved 0\.0 s ago.*ask again in 5\.0 s"):
-        transfer_leader(first.replica, world.now, 0)
+        first.replica.member_requests.transfer_leader(world.now, 0)
     world.until(lambda: world.leader_id not in (0, first.node_id))
     second = world.elect()
     with pytest.raises(Overloaded, match="ask again in"):
-        transfer_leader(second.replica, world.now, first.node_id)
+        second.replica.member_requests.transfer_leader(world.now, first.node_id)
     world.run(TRANSFER_REST * second.replica.config.raft.election_timeout_s)
     assert world.leader is second
-    transfer_leader(second.replica, world.now, first.node_id)
+    second.replica.member_requests.transfer_leader(world.now, first.node_id)
     world.until(lambda: world.leader_id == first.node_id)

@@ -306,7 +306,7 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     world.until(lambda: client.answered == 1)
     leader.desk.free_bytes = lambda: 100  # the others have not heard of it
     leader.replica.reserves._look_at = 0.0
-    leader.replica.upkeep.look()
+    leader.replica.timer.look()
     resource = client.answers[1][0]
     client.send(client.commands([resource, "set", ["b", b"2"]], [resource, "delete", ["a"]]))
     world.until(lambda: client.answered == 3)
@@ -338,7 +338,7 @@ def test_large_commands_that_free_do_not_use_up_the_reserve(
     resource = client.answers[1][0]
     client.send(client.commands(*([resource, "delete", [key]] for key in keys)))
     world.until(lambda: client.answered == 4)
-    assert leader.replica.shortage(world.now)
+    assert leader.replica.storage_tasks.shortage(world.now)
     assert leader.replica.multiplexer.query(0, [resource, "size", []]) == left
 
 
@@ -363,9 +363,9 @@ def test_a_disk_is_low_sooner_beside_large_records() -> None:
     member = world.elect()
     member.files.capacity_bytes = 1 << 20
     world.run(2 * LOOK_S)
-    assert member.replica.shortage(world.now) is None
+    assert member.replica.storage_tasks.shortage(world.now) is None
     member.desk.state_bytes = lambda: 1 << 20
-    world.until(lambda: member.replica.shortage(world.now))
+    world.until(lambda: member.replica.storage_tasks.shortage(world.now))
 
 
 def test_entries_that_are_still_to_be_applied_count_as_if_each_made_a_lock() -> None:

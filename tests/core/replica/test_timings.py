@@ -57,7 +57,7 @@ def test_the_time_of_an_election_is_put_down_to_it() -> None:
     members.start(1, 2, 3)
     replica = members.elect().replica
     replica.timings.report = lines.append
-    replica.timings.was_slow("write", 7, replica.started_at, replica.clock())
+    replica.timings.was_slow("write", 7, replica.local.started_at, replica.local.clock())
     assert Delay.NO_LEADER.value in lines[0].split(",")[0]
 
 

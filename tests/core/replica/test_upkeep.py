@@ -27,7 +27,7 @@ ROOMY = StorageConfig(segment_bytes=1 << 18, reserve_bytes=1 << 20)
 def quiet(world: Members) -> Replica:
     """The leader, when its next turns ask nobody."""
     replica = world.elect().replica
-    world.until(lambda: replica.upkeep.look_at > world.now + 5 * STEP_S)
+    world.until(lambda: replica.timer.look_at > world.now + 5 * STEP_S)
     return replica
 
 
@@ -64,7 +64,7 @@ def test_what_is_rare_is_seen_to_at_once(happens: Callable[[Replica, float], Any
     world = started()
     replica = quiet(world)
     happens(replica, world.now)
-    assert replica.upkeep.look_at <= world.now
+    assert replica.timer.look_at <= world.now
 
 
 def test_what_was_read_back_for_a_follower_does_not_wait_for_a_heartbeat() -> None:
@@ -90,11 +90,11 @@ def test_of_what_clients_send_only_the_rare_is_a_reason_to_look() -> None:
     replica = quiet(world)
     client.send(client.commands(ADD))
     client.acknowledge()
-    replica.clients.backlog.turn(world.now)
-    assert replica.upkeep.look_at > world.now
+    replica.clients.backlog.turn(world.now, replica.clients.frames)
+    assert replica.timer.look_at > world.now
     client.tell(encode(FrameType.CLOSE_SESSION, client.session_id))
-    replica.clients.backlog.turn(world.now)
-    assert replica.upkeep.look_at <= world.now
+    replica.clients.backlog.turn(world.now, replica.clients.frames)
+    assert replica.timer.look_at <= world.now
 
 
 def test_what_other_members_forward_is_no_reason_to_look() -> None:
@@ -112,7 +112,7 @@ def test_what_other_members_forward_is_no_reason_to_look() -> None:
     for _ in range(2):
         world.step()
     assert replica.raft.last_index == last_index + 2
-    assert replica.upkeep.look_at > world.now
+    assert replica.timer.look_at > world.now
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -129,7 +129,7 @@ def test_the_disk_is_looked_at_when_much_is_written() -> None:
     replica = quiet(world)
     replica.raft.propose([Group(Kind.COMMANDS, 1, bytes(1 << 17))], world.now)
     replica.settle(world.now)
-    assert replica.upkeep.look_at <= world.now
+    assert replica.timer.look_at <= world.now
 
 
 def take(world: Members, *groups: Group) -> float:
@@ -191,7 +191,7 @@ def test_room_for_what_clients_leave_unacknowledged_is_taken() -> None:
     before = replica.multiplexer.sessions.kept.size_bytes
     for kept_bytes, free_bytes in ((0, 1000), (300, 400), (600, 0)):
         replica.multiplexer.sessions.kept.size_bytes = before + kept_bytes
-        replica.upkeep._look_at_reserves(world.now)
+        replica.storage_tasks._look_at_reserves(world.now)
         assert replica.reserves.disk.free_bytes == free_bytes - 2 * before
 
 

@@ -61,7 +61,7 @@ class Desk:
     def open_session(self, number: int, host: str = "somewhere") -> Link:
         opening = encode(FrameType.OPEN_SESSION, b"%16d" % number, 10**6, "test")
         link = self.come(HELLO, opening, host=host)
-        sessions = self.replica.clients.by_session
+        sessions = self.replica.table.by_session
         self.world.until(lambda: any(one.link is link for one in sessions.values()))
         return link
 
@@ -76,7 +76,7 @@ def test_who_says_nothing_keeps_nobody_out() -> None:
     for number in (2, 3):
         desk.open_session(number)
     assert all(link.closed for link in silent)
-    assert len(desk.replica.clients.connections) == 3
+    assert len(desk.replica.table.connections) == 3
 
 
 def test_a_connection_without_a_session_gives_way_and_hears_why() -> None:
@@ -110,7 +110,7 @@ def test_one_host_does_not_take_all_connections() -> None:
     assert desk.come(HELLO, host="single").closed, "it would have as many as the other"
     assert desk.come(HELLO, host="crowd").closed
     assert len(desk.replica.multiplexer.sessions) == 7
-    assert desk.replica.clients.origins == {"crowd": 3, "single": 2}
+    assert desk.replica.table.origins == {"crowd": 3, "single": 2}
 
 
 def test_a_backup_that_is_being_saved_does_not_give_way(monkeypatch: pytest.MonkeyPatch) -> None:

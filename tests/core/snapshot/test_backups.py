@@ -217,7 +217,7 @@ def test_what_was_begun_stays_readable_while_compactions_go_on() -> None:
     state = finish(Multiplexer.restoring(REGISTRY, member.replica.config.limits, writer.source()))
     assert state.index == writer.table.point.index
     assert before <= set(member.files.list("prefix"))
-    operator.clients.closed(operator.connection)
+    operator.clients.table.closed(operator.connection)
     world.run(0.1)
     assert not before & set(member.files.list("prefix")), "nobody needs them any more"
 
@@ -237,7 +237,7 @@ def test_a_read_under_way_when_its_backup_ends_finds_its_file() -> None:
         world.put("k", "." * 500)
     operator.send("snapshot_read", 0, 0, 100)
     member.turn()
-    operator.clients.closed(operator.connection)
+    operator.clients.table.closed(operator.connection)
     member.desk.finish_compaction()
     member.desk.work()
     assert not pins(member)
@@ -255,7 +255,7 @@ def test_so_many_at_once_and_no_more() -> None:
         "overloaded",
         f"{BACKUPS_MAX} backups are being saved from this server already",
     )
-    operators[0].clients.closed(operators[0].connection)
+    operators[0].clients.table.closed(operators[0].connection)
     operators[-1].begin(index)
 
 
@@ -327,7 +327,7 @@ def test_one_whose_connection_goes_while_it_is_opened_is_closed() -> None:
     Operator(world, member).save(index)
     operator = Operator(world, member)
     operator.send("snapshot_begin", index)
-    operator.clients.closed(operator.connection)
+    operator.clients.table.closed(operator.connection)
     world.run(0.1)
     assert not pins(member)
 

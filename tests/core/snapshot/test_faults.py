@@ -296,7 +296,7 @@ def test_so_it_is_after_a_compaction_that_has_spared_the_files_on_offer() -> Non
     world.run(1)
     index = leader.replica.multiplexer.index
     leader.replica.compacting.want(index)
-    leader.replica.upkeep.look()
+    leader.replica.timer.look()
     world.until(lambda: leader.replica.compacting.index >= index)
     world.until(lambda: follower.events(SnapshotTaken), seconds=20)
 
@@ -336,7 +336,7 @@ def test_the_pause_after_that_ends_only_for_a_smaller_one(is_smaller: bool) -> N
         world.take(f"key {number}")
     world.run(1)
     leader.replica.compacting.want(leader.replica.multiplexer.index)
-    leader.replica.upkeep.look()
+    leader.replica.timer.look()
     world.run(25)
     assert bool(follower.events(SnapshotTaken)) == is_smaller
     world.until(lambda: follower.events(SnapshotTaken), seconds=30)
@@ -575,7 +575,7 @@ def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
     world.pass_on = lambda one: [one]
     world.until(lambda: follower.events(SnapshotTaken))
     assert "newer state" in client.link.reason
-    assert not follower.replica.clients.connections
+    assert not follower.replica.table.connections
     assert follower.replica.outstanding.size_bytes == 0
     world.settle()
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError, PermissionDenied, UsageError
-from folkmoot.core.replica.status import ADMIN_OPERATIONS, action_of
+from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS, action_of
 from folkmoot.core.state.machine import Machine, Registry, command, declared_action, needs
 from folkmoot.core.state.policy import ACTIONS
 from folkmoot.core.state.resource_directory import Directory

@@ -8,7 +8,6 @@ import attrs
 
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.raft.leader import LeaderState
-from folkmoot.core.replica.status import status
 from tests.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
@@ -27,7 +26,7 @@ class EverythingBounded(Checker):
         # After every turn, so the comparisons stand here: a call for each is most of the cost.
         replica, limits, options = member.replica, member.config.limits, self.world.options
         read_bytes, unsent_max = 0, options.full_bytes + 2 * options.frame_bytes + FRAME_SLACK
-        for one in replica.clients.connections:
+        for one in replica.table.connections:
             read_bytes += one.read_bytes
             if one.read_bytes > limits.pending_read_bytes_per_client:
                 self._over("reads of a client", one.read_bytes)
@@ -72,7 +71,7 @@ class EverythingBounded(Checker):
         """Operators can ask every server how it stands."""
         for member in self.world.members.values():
             if member.is_up:
-                status(member.replica, member.local_now())
+                member.replica.report.status(member.local_now())
 
     def _at_most(self, what: str, value: int, limit: int) -> None:
         if value > limit:

@@ -1,0 +1,65 @@
+"""Reports machine faults to the other members through the log, and compares their reports.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+import math
+
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.state.apply_results import Applied
+from folkmoot.core.state.fault_votes import SETTLED_MS, Findings
+
+
+class FaultReporter:
+    """Connects `Findings` to the log."""
+
+    def __init__(
+        self, local: LocalMember, findings: Findings, outstanding: OutstandingCommands
+    ) -> None:
+        self._local = local
+        self.findings = findings
+        self._outstanding = outstanding
+        self._begun_with = local.raft.last_index
+        """The last log index at startup."""
+
+    def turn(self, now: float) -> None:
+        """Propose the findings that are due."""
+        if not self.findings.is_quiet and self._may_tell_findings:
+            found = self.findings.say(now)
+            if found is not None:
+                self._outstanding.add_findings(found)
+
+    def deadline(self, now: float) -> float:
+        """Return when `turn` is next due."""
+        if not self.findings.is_quiet and self._may_tell_findings:
+            return max(self.findings.deadline(), now)
+        return math.inf
+
+    def compare(self, applied: Applied) -> None:
+        """Tell of machines that failed, and compare it with what the other members found."""
+        for failed in applied.failed:
+            self._local.trace(failed)
+        multiplexer = self._local.multiplexer
+        quorums = self._local.raft.configuration_at(multiplexer.index).quorums
+        self.findings.applied(applied, multiplexer.directory.resources, quorums)
+
+    def is_unsettled(self, now: float) -> bool:
+        """Whether this leader may know less of old entries than SETTLED_MS promises, or have told
+        less.
+        """
+        raft, index = self._local.raft, self._local.multiplexer.index
+        log = raft.state.log
+        return not self.findings.is_quiet or (
+            index < log.last_index
+            and raft.leader_time(now) - log.log_time_at(index + 1) >= SETTLED_MS
+        )
+
+    @property
+    def _may_tell_findings(self) -> bool:
+        """Not before all is applied that the log had at the start: it may have told them there."""
+        raft = self._local.raft
+        told = min(self._begun_with, raft.last_index)
+        return raft.leader is not None and self._local.multiplexer.index >= told

@@ -1,0 +1,32 @@
+"""The state that the parts of a replica have in common.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.raft import Raft
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.types import NodeId
+
+
+@attrs.define(eq=False)
+class LocalMember:
+    """This member's configuration, consensus state and applied state. It refers to no part."""
+
+    config: NodeConfig
+    """The configuration, with the cluster's replicated limits."""
+    node_id: NodeId
+    raft: Raft
+    multiplexer: Multiplexer
+    """Installing a snapshot replaces this object, so do not keep it between calls."""
+    clock: Callable[[], float]
+    started_at: float
+    trace: Callable[[Any], None] = lambda event: None
+    """Receives each `TraceEvent` for the server's log."""

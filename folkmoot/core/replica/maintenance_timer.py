@@ -1,0 +1,31 @@
+"""Schedules the next turn that includes maintenance.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+import math
+
+
+class MaintenanceTimer:
+    """The times at which maintenance is due. Any part can move them forward."""
+
+    def __init__(self) -> None:
+        self.due_at = -math.inf
+        """When the next turn must run, even without input."""
+        self.look_at = -math.inf
+        """From when a turn includes maintenance. Before `due_at` if a task waits for any input."""
+        self.was_requested = False
+        """Whether `look` was called since this turn's maintenance began."""
+
+    def look(self) -> None:
+        """Request maintenance in the next turn. Between turns, also wake the loop."""
+        self.due_at = self.look_at = -math.inf
+        self.was_requested = True
+
+    def by(self, at: float) -> None:
+        """Request maintenance no later than `at`."""
+        if at < self.due_at:
+            self.due_at = at
+            self.look_at = min(self.look_at, at)
