@@ -73,8 +73,12 @@ def end(options: Options, session_id: int) -> int:
     only after the session timeout, so holders never overlap. Exits with 1 if the session does
     not exist.
     """
-    from folkmoot.cli.connect import with_cluster
+    import attrs
+
+    from folkmoot.cli import running
+    from folkmoot.cli.connect import connected
     from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.types import OPERATOR_SUFFIX
 
     async def use(cluster: Cluster) -> int:
         if session_id == cluster.client.session_id:  # there was none when it was typed
@@ -89,7 +93,12 @@ def end(options: Options, session_id: int) -> int:
         options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
         return ExitCode.OK
 
-    return with_cluster(options, use)
+    async def main(signals: running.Signals) -> int:
+        client = attrs.evolve(options.load().client, name=f"folkmoot session end{OPERATOR_SUFFIX}")
+        async with connected(options, client) as cluster:
+            return await use(cluster)
+
+    return running.run(main)
 
 
 def _absent(session_id: int) -> Absent:

@@ -70,6 +70,9 @@ def check_text(value: object, what: str) -> None:
         raise UsageError(f"{what}={value!r}: expected a string, such as {what}={str(value)!r}")
 
 
+OPERATOR_SUFFIX = " (operator)"
+"""Ends the name of a client that requests one of the sessions reserved for administrators."""
+
 NodeId = NewType("NodeId", int)
 """A member's stable id, a positive integer.
 

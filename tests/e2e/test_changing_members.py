@@ -346,3 +346,15 @@ async def test_a_disk_is_not_started_as_another_member_of_the_list(machines: Mac
         with pytest.raises(StorageError, match="belongs to node 2, this is node 1"):
             async with wrong:
                 pass
+
+
+async def test_an_abandoned_join_is_reported_at_once(machines):
+    first = await machines.start(1)
+    await until(lambda: has_settled(first, [1]))
+    first.server.peers._reach = lambda node_id, address: None
+    second = await machines.start(2, "m1:2")
+    await anyio.sleep(3 * QUICK.election_timeout_s)
+    assert 2 in machines.scopes, "it waits for as long as it is a member"
+    await until(lambda: remove([first], 2))
+    await until(lambda: 2 not in machines.scopes)
+    assert "the join was abandoned" in str(second.server.replica.standing.not_a_member)

@@ -65,3 +65,18 @@ def test_a_message_is_a_fence_in_threads_too() -> None:
             message: Any = next(messages)
             assert message.fence == messages.fence
             cluster.map("m").set("k", 1, fence=message)
+
+
+def test_a_session_can_be_ended_at_the_session_limit(monkeypatch):
+    async def main(url):
+        async with folkmoot.open(url) as cluster, cluster.states() as states:
+            await cluster.counter("n").add(1)
+            await operate(url, "session", "end", str(cluster.client.session_id))
+            with anyio.fail_after(20):
+                while (await anext(states)).state is not folkmoot.ConnectionState.EXPIRED:
+                    pass
+            assert cluster.client.sessions_lost == 1
+
+    monkeypatch.setenv("FOLKMOOT_LIMITS_SESSIONS_MAX", "1")
+    with three_servers() as servers:
+        anyio.run(main, servers.url)

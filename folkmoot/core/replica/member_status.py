@@ -78,6 +78,7 @@ class MemberStatus:
         present = raft.configuration
         return {
             "index": present.index,
+            "last_id": present.last_id,
             "joint": present.is_joint,
             "committed": raft.commit_index >= present.index,
             "levels": dict(present.levels),

@@ -207,12 +207,20 @@ class Standing:
         elif self._joined_at == math.inf or self._local.raft.is_led(now):
             self._joined_at = now
         elif now >= self._joined_at + SPOKEN_TO_S:
-            own = self._local.config.member()
-            self.not_a_member = NotAMember(
-                f"the join was abandoned: no member has contacted this server for {SPOKEN_TO_S:g} "
-                f"s. Check that the members can reach {own.peer_address}, then restart it on an "
-                "empty directory, with --join"
-            )
+            self.join_abandoned(f"no member has contacted this server for {SPOKEN_TO_S:g} s")
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether this server was admitted, but has not received the member list yet."""
+        return self._joined_at is not None
+
+    def join_abandoned(self, reason: str) -> None:
+        """Stop, because the cluster no longer expects this server."""
+        address = self._local.config.member().peer_address
+        self.not_a_member = NotAMember(
+            f"the join was abandoned: {reason}. Check that the members can reach {address}, "
+            "then restart this server on an empty directory, with --join"
+        )
 
     def first_levels(self) -> Levels:
         """Return what was in force before the first entry: a newcomer begins there."""

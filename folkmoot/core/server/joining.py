@@ -237,6 +237,24 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
             continue  # it may have left long ago
 
 
+async def was_removed(transport: Transport, config: NodeConfig, own: Identity) -> bool:
+    """Return whether a server at a join address knows that this member has been removed.
+
+    IDs are never reused, so even a lagging server's answer is reliable.
+    """
+    for address in config.join.addresses.split(","):
+        try:
+            answers = await ask_server(transport, address.strip(), ("status",), own.cluster_id)
+        except (Elsewhere, FolkmootError):
+            continue
+        present = answers.result["configuration"]
+        members = {one["node_id"] for one in answers.result["members"]}
+        was_member = own.node_id <= present.get("last_id", 0)  # 0.3.0 does not report it
+        if members and present["committed"] and was_member and own.node_id not in members:
+            return True
+    return False
+
+
 async def ask_server(
     transport: Transport, address: str, question: Sequence[object], cluster_id: bytes = b""
 ) -> _Answers:

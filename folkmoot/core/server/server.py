@@ -48,7 +48,7 @@ from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
-from folkmoot.core.server.joining import check_alone, check_free, join, join_again
+from folkmoot.core.server.joining import check_alone, check_free, join, join_again, was_removed
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
@@ -167,8 +167,10 @@ class Server:
                 listeners.extend(await self._listen())
                 task_status.started()
                 tasks.start_soon(self._loop, tasks.cancel_scope)
+                if self.config.join.addresses:
+                    tasks.start_soon(self._watch_join)
         except BaseExceptionGroup as group:
-            # The loop and the links to members are the only tasks; one failure is the whole story.
+            # Report a single failure by itself.
             raise group.exceptions[0] if len(group.exceptions) == 1 else group from None
         finally:
             with anyio.CancelScope(shield=True):
@@ -229,6 +231,16 @@ class Server:
         found = manifest.load_manifest(self._files)
         is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
         return found.directory_id if not is_first and has_no_log(self._files, found) else None
+
+    async def _watch_join(self) -> None:
+        """Poll the join addresses while no leader is in contact: the join may be abandoned."""
+        standing = self.replica.standing
+        while standing.is_joining and standing.not_a_member is None:
+            is_led = self.replica.raft.is_led(self.clock())
+            if not is_led and await was_removed(self.transport, self.config, standing.identity):
+                standing.join_abandoned(f"the cluster has removed member {self.config.node_id}")
+                self.wakeup.set()
+            await anyio.sleep(self.config.raft.election_timeout_s)
 
     async def _recover(self, store: LogStore) -> None:
         config = self.config

@@ -22,14 +22,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 
 from folkmoot.core.errors import BadCommand, Deadlock
-
-if TYPE_CHECKING:
-    from folkmoot.core.state.sessions import Session
 
 NAMED_MAX = 100
 """Claims that a task may name for which it waits, and that it holds."""
@@ -91,6 +88,13 @@ class BlockedTask:
         return cls(session, number, tuple(named), tuple(one for one in held if one not in named))
 
 
+class TaskOwner(Protocol):
+    """The part of a session that holds its blocked tasks."""
+
+    id: int
+    blocked: dict[int, BlockedTask]
+
+
 class BlockedTasks:
     """All of them, by what they wait for, and by the claims that are in the way of others.
 
@@ -110,7 +114,7 @@ class BlockedTasks:
         mine = self._sizes[task.session] + task.size
         return mine <= SESSION_MAX and self.size + task.size <= ALL_MAX
 
-    def add(self, session: Session, task: BlockedTask) -> None:
+    def add(self, session: TaskOwner, task: BlockedTask) -> None:
         """Add one of a session. What shares a claim with it was the same task before."""
         claims = [(self._claims.get(where, {}), request) for where, request in task.in_the_way]
         claims += [(self._waiting.get(where, {}), request) for where, request in task.waits]
@@ -121,18 +125,18 @@ class BlockedTasks:
         session.blocked[task.number] = task
         self._enter(task)
 
-    def remove(self, session: Session, number: int) -> None:
+    def remove(self, session: TaskOwner, number: int) -> None:
         """Forget one of a session, if it is there."""
         task = session.blocked.pop(number, None)
         if task is not None:
             self._leave(task)
 
-    def add_all(self, session: Session) -> None:
+    def add_all(self, session: TaskOwner) -> None:
         """Take in those of a restored session."""
         for task in session.blocked.values():
             self._enter(task)
 
-    def remove_all(self, session: Session) -> None:
+    def remove_all(self, session: TaskOwner) -> None:
         """Forget those of a session that ends."""
         for task in session.blocked.values():
             self._leave(task)

@@ -66,6 +66,7 @@ from folkmoot.core.state.sessions import (
     decode_session_id,
 )
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
+from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.codec import is_plain, pack, unpack
 
 __all__ = ["Applied", "Ended", "Kept", "MachineFault", "Multiplexer", "Opened", "Results"]
@@ -459,7 +460,8 @@ class Multiplexer:
         if session is None:
             try:
                 self.sessions.policy.check_token(token_hash)
-                self._make_place(origin, identity)
+                if not self._may_use_reserve(name, identity):
+                    self._make_place(origin, identity)
             except (LimitExceeded, PermissionDenied) as error:
                 self._frame.applied.opened.append(Opened(secret_hash, 0, 0, error_fields(error)))
                 return
@@ -483,6 +485,15 @@ class Multiplexer:
             if unused is None:
                 raise LimitExceeded(refusal)
             self._frame.end(unused, "expired")
+
+    def _may_use_reserve(self, client_name: str, identity: str) -> bool:
+        """Whether a new session is exempt from `sessions_max` and the session quota."""
+        return (
+            client_name.endswith(OPERATOR_SUFFIX)
+            and level_of(self.levels, PROGRAM) >= 3
+            and self.sessions.policy.allows(identity, "admin")
+            and self.sessions.places.has_reserve
+        )
 
     def _keep_alive(self, group: Group, index: int) -> None:
         try:

@@ -12,18 +12,18 @@ leaves, again and again, could fill the table, and no other client could take a 
   sessions. For one that has MANY the table is full before, and only its own unused sessions end
   for its newcomers.
 
-A session that was used never gives way: it may hold a lock.
+A session that was used never gives way: it may hold a lock. So that an administrator can still
+end one, RESERVED more sessions are available to the tools that request them (feature level 3).
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.session_state import Session
 
+RESERVED = 8
 MANY = 16
 MANY_SHARE = 256
 """An origin has many sessions if it has the first, and one in so many of `limits.sessions_max`."""
@@ -65,6 +65,11 @@ class Places:
         self._origins[session.origin] -= 1
         if not self._origins[session.origin]:
             del self._origins[session.origin]
+
+    @property
+    def has_reserve(self) -> bool:
+        """Whether there is room for an administrator's session."""
+        return len(self._sessions) < self._sessions_max + RESERVED
 
     def refusal(self, origin: str) -> str | None:
         """Say why there is no place for a further session of this origin; None: there is."""

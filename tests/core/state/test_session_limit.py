@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 import pytest
 
 from folkmoot.core.config import LimitsConfig
@@ -121,3 +122,24 @@ def test_openings_and_sessions_from_before_there_were_origins_are_read() -> None
     snapshot = Session(7, b"hash", 1000, "name", 3, 4, 5, 5).snapshot()
     older = [*snapshot[:8], *snapshot[9:]]
     assert Session.restore(older, {}, {}).snapshot() == snapshot
+
+
+@pytest.mark.parametrize(
+    ("level", "identity", "admitted"), [(3, "root", 8), (3, "ann", 0), (2, "root", 0)]
+)
+def test_a_full_table_admits_a_few_operators(level, identity, admitted):
+    log = table()
+    log.mux.levels = {"": level}
+    for _ in range(MOST):
+        come(log)
+    first = Client(log, next(iter(log.mux.sessions)).id)
+    first.do(0, "set_rules", "client/root", "*", ["admin"], True)
+    log.mux.sessions.policy = attrs.evolve(log.mux.sessions.policy, is_on=True)
+    for number in range(10):
+        opening = encode_open(b"%d" % number, 10**6, "cli (operator)", "", f"client/{identity}")
+        (opened,) = log.batch(opening).opened
+        log.time += 1
+        Client(log, opened.session_id).keep_alive()
+    log.restart()
+    assert len(log.mux.sessions) == MOST + admitted
+    assert come(log) == "limit_exceeded"
