@@ -16,7 +16,6 @@ import os
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
-from contextvars import ContextVar
 from datetime import tzinfo
 from functools import wraps
 from inspect import iscoroutinefunction
@@ -77,6 +76,7 @@ from folkmoot.primitives.sorted_map import SortedMap
 from folkmoot.primitives.topic import Topic, TopicRetention
 from folkmoot.primitives.tree import Tree
 from folkmoot.primitives.value import Value
+from folkmoot.surroundings import SURROUNDINGS
 from folkmoot.transaction import Transaction
 from folkmoot.transport.link import Transport
 from folkmoot.url import SCHEME, shared_path
@@ -92,21 +92,6 @@ V = TypeVar("V")
 
 logger = loggers.general
 
-
-@attrs.frozen
-class Surroundings:
-    """What a cluster that is opened there uses instead of the real network and real chance."""
-
-    transport: Callable[[], AbstractAsyncContextManager[Transport]]
-    random: Random
-    clients: list[Client] = attrs.field(factory=list)
-    """Those that were opened there."""
-    run_id: bytes = b""
-    """Tells two runs of one seed apart in a history: their clusters have the same id."""
-
-
-SURROUNDINGS: ContextVar[Surroundings | None] = ContextVar("folkmoot_surroundings", default=None)
-"""Those of a simulation (`folkmoot.testing`)."""
 _PAGE = 1000
 
 

@@ -10,6 +10,7 @@ import anyio
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration, seconds
+from folkmoot.surroundings import SURROUNDINGS
 
 _MACROS = {
     "@hourly": "0 * * * *",
@@ -28,8 +29,6 @@ class _Clock:
     @staticmethod
     def now() -> float:
         """Return seconds of UTC since 1970."""
-        from folkmoot.cluster import SURROUNDINGS
-
         wall = time.time  # noqa: TID251 - a schedule is about the time of day
         return wall() if SURROUNDINGS.get() is None else anyio.current_time()
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import selectors
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -11,7 +10,6 @@ from functools import partial
 from typing import Any, Protocol
 
 from folkmoot.core import native
-from folkmoot.core.errors import UsageError
 
 
 class Gate(Protocol):
@@ -84,18 +82,3 @@ class Host:
 def _start_thread(function: Callable[[], object], name: str) -> None:
     with suppress(RuntimeError):  # the interpreter is exiting and starts no more threads
         native.new_thread(function, name).start()
-
-
-def detect_host() -> Host:
-    """Return the host that matches the current monkey patches. Raises UsageError for eventlet."""
-    patched = getattr(sys.modules.get("eventlet.patcher"), "already_patched", ())
-    if found := [module for module in ("select", "socket", "thread") if module in patched]:
-        raise UsageError(
-            f"folkmoot.sync does not support eventlet, which has patched {', '.join(found)} in "
-            "this process: use gevent or threads instead"
-        )
-    if any(map(native.gevent_patches, ("_thread", "selectors", "socket"))):
-        from folkmoot.sync.gevent_host import GeventHost
-
-        return GeventHost()
-    return Host()

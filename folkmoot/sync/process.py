@@ -14,7 +14,8 @@ import sys
 from collections.abc import Callable
 
 from folkmoot.sync.blocks import Blocks
-from folkmoot.sync.host import Caller, Host, detect_host
+from folkmoot.sync.host import Caller, Host
+from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.loop_thread import LoopThread, ended_error
 
 ON_START: list[Callable[[], None]] = []

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 import anyio
 
-from folkmoot.cluster import SURROUNDINGS
 from folkmoot.core import loggers
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.core.usage_hints import instead
+from folkmoot.surroundings import SURROUNDINGS
 from folkmoot.sync import thread
 from folkmoot.sync.statement import unless_left, watched
 

@@ -25,7 +25,8 @@ from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.usage_hints import warn
 from folkmoot.sync.blocks import update_request
 from folkmoot.sync.call import Call, present_call
-from folkmoot.sync.host import Caller, Host, detect_host
+from folkmoot.sync.host import Caller, Host
+from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.process import this_caller, this_process
 
 __all__ = [

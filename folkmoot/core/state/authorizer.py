@@ -21,7 +21,7 @@ from folkmoot.core.state.policy import ANYBODY, EVERYTHING
 
 if TYPE_CHECKING:
     from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resource_lookup import ResourceLookup
     from folkmoot.core.state.sessions import SessionTable
 
 _REMEMBERED_MAX = 50_000
@@ -35,7 +35,7 @@ class Authorizer:
     - `_allowed` has only what `_policy` allows; ids of resources are never used again.
     """
 
-    def __init__(self, directory: Directory, sessions: SessionTable) -> None:
+    def __init__(self, directory: ResourceLookup, sessions: SessionTable) -> None:
         self._directory = directory
         self._sessions = sessions
         self._policy = sessions.policy

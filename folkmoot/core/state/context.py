@@ -1,7 +1,7 @@
 """The bookkeeping of the entry that is being applied, and what machines may do to it.
 
 Pure: no I/O, no clock, no randomness. One object serves all entries of a server: the multiplexer
-moves it from entry to entry. Machines see of it what core/state/machine_context.py has; the rest is
+moves it from entry to entry. Machines see of it what `MachineContext` has; the rest is
 the multiplexer's and the directory's.
 
 What an entry does to others than its own resource and session is only noted while it runs, and
@@ -30,7 +30,6 @@ from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
-from folkmoot.core.state.machine_context import MachineContext
 from folkmoot.core.state.machine_faults import (
     KnownFault,
     ResourceFailed,
@@ -696,3 +695,70 @@ class EntryContext(ReadContext):
 def call_of(method: str, args: tuple[object, ...]) -> str:
     """Write down a call, as faults name it."""
     return f"{method}({', '.join(map(repr, args))})"
+
+
+class MachineContext:
+    """The part of `EntryContext` that machines receive (see `Context` in machine.py).
+
+    Its fields are reset before each call, so a machine that assigns to them affects only itself.
+    """
+
+    __slots__ = (
+        "_entry",
+        "accept",
+        "clear_deadline",
+        "clear_deadlines",
+        "client_name",
+        "fulfilled",
+        "index",
+        "is_overdue",
+        "lives",
+        "note",
+        "postpone_deadline",
+        "publish",
+        "restate",
+        "retain",
+        "session",
+        "set_deadline",
+        "supersede",
+        "supersede_all",
+        "time",
+        "worked",
+    )
+
+    def __init__(self, entry: EntryContext) -> None:
+        self._entry = entry
+        self.index = 0
+        self.time = 0
+        self.session = 0
+        self.accept = entry.accept
+        self.client_name = entry.client_name
+        self.lives = entry.lives
+        self.is_overdue = entry.is_overdue
+        self.fulfilled = entry.fulfilled
+        self.worked = entry.worked
+        self.note = entry.note
+        self.publish = entry.publish
+        self.set_deadline = entry.set_deadline
+        self.postpone_deadline = entry.postpone_deadline
+        self.clear_deadline = entry.clear_deadline
+        self.clear_deadlines = entry.clear_deadlines
+        self.retain = entry.retain
+        self.restate = entry.restate
+        self.supersede = entry.supersede
+        self.supersede_all = entry.supersede_all
+
+    @property
+    def version(self) -> int:
+        """The version of the machine that all members know (see `Context.version`)."""
+        return self._entry.version
+
+    @property
+    def epoch(self) -> int:
+        """How often the cluster was made anew (see `Context.epoch`)."""
+        return self._entry.epoch
+
+    @property
+    def unix_offset(self) -> int:
+        """Unix time less log time, in ms. For built-in machines."""
+        return self._entry.unix_offset

@@ -24,7 +24,7 @@ from folkmoot.core.errors import LimitExceeded
 if TYPE_CHECKING:
     from folkmoot.core.state.context import EntryContext
     from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resource_lookup import ResourceLookup
     from folkmoot.core.state.sessions import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
@@ -50,7 +50,7 @@ class Quotas:
     - `created` and `_charged` follow from `Resource.creator` and `Resource.writers`.
     """
 
-    def __init__(self, directory: Directory, sessions: SessionTable, changes: Changes) -> None:
+    def __init__(self, directory: ResourceLookup, sessions: SessionTable, changes: Changes) -> None:
         self.created: Counter[str] = Counter()
         self._charged: dict[str, set[Resource]] = {}
         self._directory = directory

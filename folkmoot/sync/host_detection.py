@@ -1,0 +1,24 @@
+"""Chooses between threads and greenlets."""
+
+from __future__ import annotations
+
+import sys
+
+from folkmoot.core import native
+from folkmoot.core.errors import UsageError
+from folkmoot.sync.host import Host
+
+
+def detect_host() -> Host:
+    """Return the host that matches the current monkey patches. Raises UsageError for eventlet."""
+    patched = getattr(sys.modules.get("eventlet.patcher"), "already_patched", ())
+    if found := [module for module in ("select", "socket", "thread") if module in patched]:
+        raise UsageError(
+            f"folkmoot.sync does not support eventlet, which has patched {', '.join(found)} in "
+            "this process: use gevent or threads instead"
+        )
+    if any(map(native.gevent_patches, ("_thread", "selectors", "socket"))):
+        from folkmoot.sync.gevent_host import GeventHost
+
+        return GeventHost()
+    return Host()
