@@ -106,6 +106,7 @@ HELD_BY = {
     # What never happens, or happens once: seen over time, not in one moment.
     "BackgroundTask": "tests/test_cluster.py",
     "Call": "tests/sync/test_threads.py",
+    "SessionDriver": "tests/core/client/test_client.py",
     "Client": "tests/core/client/test_client.py",
     "Simulation": "tests/testing/test_simulation.py",
     "Wakeup": "tests/core/test_wakeup.py",

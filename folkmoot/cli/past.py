@@ -11,6 +11,8 @@ from folkmoot.core.batch import Batch, Kind, decode_initialize
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.server.replay import EntryFault
+from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.queries import Query
 from folkmoot.core.state.policy import LOCAL
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.explanation import clock
@@ -19,7 +21,6 @@ from folkmoot.transport.codec import pack, unpack
 if TYPE_CHECKING:
     from folkmoot.cli.offline import StoppedMember
     from folkmoot.cli.options import Options
-    from folkmoot.core.client.resource import Call, ReadCall
     from folkmoot.core.session.timeouts import Pending
     from folkmoot.core.state.multiplexer import Multiplexer
 
@@ -87,7 +88,7 @@ class PastClient(Client):
         """It is as good as connected."""
         return ConnectionState.CONNECTED
 
-    def read(self, call: ReadCall) -> None:
+    def read(self, call: Query) -> None:
         """Answer a read."""
         try:
             answer = self._past.query(0, unpack(call.head() + call.body), LOCAL)
@@ -97,7 +98,7 @@ class PastClient(Client):
         call.index = self._past.index
         call.finished()
 
-    def issue(self, call: Call[Any]) -> NoReturn:
+    def issue(self, call: Command) -> NoReturn:
         """Refuse a command."""
         raise UsageError(f"{call.target!r}: replayed state is read-only and cannot be waited on")
 

@@ -18,8 +18,7 @@ from weakref import WeakKeyDictionary
 
 from opentelemetry import metrics, trace
 
-from folkmoot.core.client.resource import ResourceHandle
-from folkmoot.core.client.telemetry import Claim
+from folkmoot.core.client.telemetry import Claim, NamedResource
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.version import __version__
 
@@ -48,7 +47,7 @@ class OpenTelemetry:
         """Since when something is waited for or, once it was granted, held."""
 
     @contextmanager
-    def operation(self, resource: ResourceHandle, name: str) -> Iterator[None]:
+    def operation(self, resource: NamedResource, name: str) -> Iterator[None]:
         """Trace an operation and record its duration.
 
         Args:

@@ -14,7 +14,8 @@ from folkmoot.core.session.retry import is_retried, retry_delay
 from folkmoot.core.types import Duration, seconds
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client
+    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.core.client.resource import ResourceHandle
 
 R = TypeVar("R")
 
@@ -42,7 +43,7 @@ class Deadline:
         return None if self._at is None else max(at_least, self._at - self._now())
 
     @contextmanager
-    def limit(self, message: str, client: Client) -> Iterator[None]:
+    def limit(self, message: str, client: SessionDriver[ResourceHandle]) -> Iterator[None]:
         """Cancel the block at the deadline and raise OperationTimeout."""
         with real_time.move_on_after(self.seconds()) as scope:
             yield
@@ -63,7 +64,7 @@ class Retry:
 
     def __init__(
         self,
-        client: Client,
+        client: SessionDriver[ResourceHandle],
         deadline: Deadline,
         *,
         is_established: bool = True,

@@ -2,7 +2,7 @@
 listeners.
 
 Not the proxies themselves (`folkmoot/primitives`), nor the bookkeeping
-(`core/session/session.py`), nor the loop that drives it (`core/client/client.py`). The hot
+(`core/session/session.py`), nor the loop that drives it (`core/client/driver.py`). The hot
 path of an application's operation runs through here: one object, one bare waiter, no task and no
 timeout scope (performance: what decides).
 """
@@ -12,7 +12,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from typing import (
-    TYPE_CHECKING,
     Any,
     ClassVar,
     Generic,
@@ -26,6 +25,7 @@ from typing import (
 import anyio
 
 from folkmoot.core import real_time
+from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -43,10 +43,6 @@ from folkmoot.core.session.resources import Target
 from folkmoot.core.types import ConnectionState, Consistency, Duration, integer, level, seconds
 from folkmoot.core.usage_hints import warn
 from folkmoot.core.wakeup import Waiter
-
-if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client
-
 
 R = TypeVar("R")
 Args = TypeVarTuple("Args")
@@ -304,7 +300,9 @@ class ReadCall(Awaited, Query):
     ):
         super().__init__(resource.target, name, args, level, at_least)
         resource.target.codec.pending = None  # a value was encoded only for this read
-        self._client = resource.client
+        self._client = client = resource.client
+        if client.recorder is not None:
+            self.began = client.recorder.now()
         self.waiter = Waiter()
 
     def run_out(self) -> None:
@@ -321,7 +319,9 @@ class AdminCall(Awaited, AdminRequest):
 
     __slots__ = ("_client", "waiter")
 
-    def __init__(self, client: Client, operation: str, arguments: tuple[Any, ...]) -> None:
+    def __init__(
+        self, client: SessionDriver[ResourceHandle], operation: str, arguments: tuple[Any, ...]
+    ) -> None:
         super().__init__(operation, arguments)
         self._client = client
         self.waiter = Waiter()
@@ -385,7 +385,7 @@ class ResourceHandle:
     call_type: type[Call[Any]]
     """What a command becomes."""
 
-    def __init__(self, client: Client, target: Target) -> None:
+    def __init__(self, client: SessionDriver[ResourceHandle], target: Target) -> None:
         self.client = client
         self.target = target
         self.listeners: dict[ResourceListener, None] = {}

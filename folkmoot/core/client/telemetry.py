@@ -6,21 +6,32 @@ A client without telemetry pays nothing for it: its resources and calls are of t
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
-from typing import Any, Protocol, TypeVar
+from typing import Protocol
 
-from folkmoot.core.client.resource import Call, ResourceHandle, name_of
 from folkmoot.core.session.effects import SessionEffects
-from folkmoot.core.types import Duration
 
-R = TypeVar("R")
+
+class NamedResource(Protocol):
+    """The part of a `ResourceHandle` that telemetry uses."""
+
+    @property
+    def name(self) -> str:
+        """The resource's name."""
+
+    @property
+    def type_name(self) -> str:
+        """The state machine's type name."""
 
 
 class Claim(Protocol):
     """A lock or a leadership that is waited for, or held."""
 
-    resource: ResourceHandle
     token: int
     """Its fencing token; 0: it was not granted."""
+
+    @property
+    def resource(self) -> NamedResource:
+        """The lock or election."""
 
     @property
     def ending(self) -> object:
@@ -30,7 +41,7 @@ class Claim(Protocol):
 class Telemetry(Protocol):
     """Is told what happens. Called from the event loop, so it must not block or raise."""
 
-    def operation(self, resource: ResourceHandle, name: str) -> AbstractContextManager[None]:
+    def operation(self, resource: NamedResource, name: str) -> AbstractContextManager[None]:
         """An operation: entered when it is waited for, left with what it has raised."""
 
     def claimed(self, claim: Claim) -> None:
@@ -51,40 +62,3 @@ class Recorder(Protocol):
 
     def record(self, effects: SessionEffects) -> None:
         """Write down a turn of the client, before its effects are carried out."""
-
-
-class ObservedCall(Call[R]):
-    """A command of which telemetry hears."""
-
-    __slots__ = ("name",)
-
-    def __init__(
-        self,
-        resource: ResourceHandle,
-        name: str,
-        args: tuple[Any, ...],
-        fence: tuple[int, int] | None,
-    ) -> None:
-        super().__init__(resource, name, args, fence)
-        self.name = name
-
-    async def wait(self, timeout: Duration | None = None) -> R:
-        """Return the answer (see `Call.wait`)."""
-        telemetry = self.resource.client.telemetry
-        assert telemetry is not None, f"{self.name!r} is observed, and nobody listens"
-        with telemetry.operation(self.resource, self.name):
-            return await super().wait(timeout)
-
-
-class ObservedHandle(ResourceHandle):
-    """A resource of which telemetry hears."""
-
-    __slots__ = ()
-    call_type = ObservedCall
-
-    async def query(self, operation: Any, *args: Any, **options: Any) -> Any:  # type: ignore[override]
-        """Read (see `ResourceHandle.query`)."""
-        telemetry = self.client.telemetry
-        assert telemetry is not None, f"{self!r} is observed, and nobody listens"
-        with telemetry.operation(self, name_of(operation, "query")):
-            return await super().query(operation, *args, **options)

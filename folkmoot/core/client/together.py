@@ -13,7 +13,8 @@ from folkmoot.core.types import Duration
 from folkmoot.core.wakeup import Waiter
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client
+    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.core.client.resource import ResourceHandle
 
 
 class Together:
@@ -25,7 +26,9 @@ class Together:
 
     __slots__ = ("_client", "_marker", "_waiter_type", "calls")
 
-    def __init__(self, client: Client, waiter_type: type[Waiter[Any]] = Waiter) -> None:
+    def __init__(
+        self, client: SessionDriver[ResourceHandle], waiter_type: type[Waiter[Any]] = Waiter
+    ) -> None:
         """`waiter_type` is what the commands' answers are waited for in."""
         self.calls: list[Call[Any]] = []
         self._client = client

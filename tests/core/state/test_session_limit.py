@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import attrs
 import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.apply_results import Ended
+from folkmoot.core.state.policy import Policy, Rule
 from folkmoot.core.state.session_limit import MANY, Places
 from folkmoot.core.state.sessions import Session, SessionTable, decode_open, encode_open
 from folkmoot.transport.codec import pack
@@ -132,9 +132,7 @@ def test_a_full_table_admits_a_few_operators(level, identity, admitted):
     log.mux.levels = {"": level}
     for _ in range(MOST):
         come(log)
-    first = Client(log, next(iter(log.mux.sessions)).id)
-    first.do(0, "set_rules", "client/root", "*", ["admin"], True)
-    log.mux.sessions.policy = attrs.evolve(log.mux.sessions.policy, is_on=True)
+    log.mux.sessions.policy = Policy(is_on=True, rules=(Rule("client/root", "", "admin", True),))
     for number in range(10):
         opening = encode_open(b"%d" % number, 10**6, "cli (operator)", "", f"client/{identity}")
         (opened,) = log.batch(opening).opened

@@ -1,0 +1,574 @@
+"""Drives one session: connects `core/session/session.py` to an event loop and a transport.
+
+Each turn takes the received frames, advances the timers and performs the session's effects. Tasks
+queue operations between turns, so those of one event loop iteration share a frame. A turn never
+awaits, so cancelling a task cannot leave a partial change.
+
+Use from another event loop or process raises `UsageError`.
+"""
+
+from __future__ import annotations
+
+import logging
+import random
+import secrets
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Coroutine, Sequence
+from types import TracebackType
+from typing import Any, Generic, Self, TypeVar
+
+import anyio
+from anyio.abc import TaskGroup
+
+from folkmoot.core import loggers, real_time
+from folkmoot.core.choice import numbers
+from folkmoot.core.client.blocks import MultiMap, TaskBlocks
+from folkmoot.core.client.connections import Connections
+from folkmoot.core.client.observers import ConnectionReady, StateChanges
+from folkmoot.core.client.process_check import LoopOwner, default_name
+from folkmoot.core.client.telemetry import Recorder, Telemetry
+from folkmoot.core.client.unreported import UnreportedLosses
+from folkmoot.core.client_frames import SECRET_BYTES
+from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.core.errors import (
+    Overloaded,
+    UsageError,
+)
+from folkmoot.core.loop_clock import loop_clock
+from folkmoot.core.session.addresses import NEVER
+from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
+from folkmoot.core.session.events import Event
+from folkmoot.core.session.pipeline import Command, SentOperation
+from folkmoot.core.session.queries import Query
+from folkmoot.core.session.requests import Request, RequestTable
+from folkmoot.core.session.resources import Target
+from folkmoot.core.session.session import SessionClient
+from folkmoot.core.session.timeouts import Pending, Timeouts
+from folkmoot.core.types import ConnectionState, Duration, seconds
+from folkmoot.core.wakeup import Waiter, Wakeup, soon_caller
+from folkmoot.transport.link import Transport
+
+logger = loggers.client
+
+SMALL_BYTES = 2048
+"""An operation of so many bytes fits into a frame, whatever `frame_bytes_max` is."""
+CLOSE_TIMEOUT_S = 1.0
+"""How long leaving a client waits for the cluster to close its session, which else ends by itself
+later.
+"""
+_LOOKS = 12
+"""So often within a session's timeout the loop turns at least, to notice that it stood still."""
+_LOOK_MIN_S = 0.05
+_NAME_CHARACTERS_MAX = 256
+
+
+Handle = TypeVar("Handle")
+
+
+class SessionDriver(ABC, Generic[Handle]):
+    """One session on one connection.
+
+    - `state` and `session_id` change only between two turns of the application's tasks.
+    """
+
+    def __init__(
+        self,
+        addresses: Sequence[str] = (),
+        transport: Transport | None = None,
+        config: ClientConfig | None = None,
+        rng: random.Random | None = None,
+    ) -> None:
+        self.config = config or ClientConfig()
+        self.random = rng or random.Random()
+        self.telemetry: Telemetry | None = None
+        """Set it before the first resource is asked for."""
+        self.recorder: Recorder | None = None
+        """Set it before the client is entered."""
+        self.name = (self.config.name or default_name())[:_NAME_CHARACTERS_MAX]
+        self._transport = transport
+        self.core = SessionClient(
+            addresses,
+            self.config,
+            self.random,
+            lambda: secrets.token_bytes(SECRET_BYTES),
+            self.name,
+        )
+        self.numbers = numbers()
+        """Names for what proxies ask of machines."""
+        self.open_choices: set[int] = set()
+        """The choices of the `wait_any` calls in progress."""
+        self._dropped: deque[Target] = deque()
+        self.requests = RequestTable(self.core.pipeline)
+        self.requested = MultiMap[Request]()
+        """Open claims, by resource and a weak reference to the task or thread that made them."""
+        self.guarding = TaskBlocks()
+        self.stopped_blocks: set[Request] = set()
+        """Lost grants whose blocks are still running."""
+        self.default_timeout_s = self.config.operation_timeout_s or None
+        self.unreported = UnreportedLosses()
+        self._issued_at_turn = 0
+        self._observers: dict[StateChanges, None] = {}
+        self._ready: dict[ConnectionReady, None] = {}
+        self._timeouts = Timeouts()
+        self._attachments = Connections(self._take_turn)
+        self._is_turn_asked = False
+        self.collector: Callable[[Any], None] | None = None
+        """Takes the commands that are to be sent together, while they are issued."""
+        self.waiter_type: type[Waiter[Any]] = Waiter
+        """What a command's answer is waited for in; a collector may want another."""
+        self.is_ending = False
+        """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
+        self.leaving: anyio.Event | None = None
+        """Set once it is decided whether it has handed over what it held (folkmoot/hand_over.py).
+        Until then its tasks ask for nothing.
+        """
+        self._tasks: TaskGroup | None = None
+        self._due = NEVER
+        self._turned_at = NEVER
+        self._overdue: ClientSession | None = None
+        self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
+        self._failure: Exception | None = None
+        self._running = False
+        self._was_entered = False
+        self._why_closed = "it was left"
+        self.sessions_lost = 0
+        """How many have ended against its will."""
+        self._home = LoopOwner()
+        self._directory: Handle
+
+    # entering and leaving
+
+    def use(self, addresses: Sequence[str], transport: Transport) -> None:
+        """Say where to connect, and how, before the client is entered."""
+        self.core.connector.addresses.cluster.given = list(dict.fromkeys(addresses))
+        self._transport = transport
+
+    async def __aenter__(self) -> Self:
+        """Start to connect. Does not wait for the network."""
+        if self._was_entered:
+            raise UsageError("a client is entered once: make another one")
+        if self._transport is None or not self.core.connector.addresses.cluster.given:
+            raise UsageError("a client needs a transport and at least one address")
+        self._was_entered = True
+        self._home.enter()
+        self._now = loop_clock()
+        self._wakeup = Wakeup()
+        self._call_soon = soon_caller(self._wakeup)
+        self._closed: Waiter[None] = Waiter()
+        self._loop_scope = anyio.CancelScope(shield=True)
+        tasks = anyio.create_task_group()
+        await tasks.__aenter__()
+        self._tasks = tasks
+        self._running = True
+        tasks.start_soon(self._run)
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> bool | None:
+        """Send what was issued, close the session, for a bounded time, and stop."""
+        assert self._tasks is not None, "left before it was entered"
+        await self.leave(hurried=exc is not None and not isinstance(exc, Exception))
+        self._loop_scope.cancel()
+        self._tasks.cancel_scope.cancel()
+        try:
+            if exc is None or isinstance(exc, Exception):
+                await self._tasks.__aexit__(None, None, None)  # or it would come out in a group
+                return None
+            return await self._tasks.__aexit__(exc_type, exc, traceback)
+        except BaseExceptionGroup as group:
+            if len(group.exceptions) == 1:  # the loop's own: a bug, or a listener's
+                raise group.exceptions[0] from None
+            raise
+
+    async def leave(self, *, hurried: bool = False) -> None:
+        """Send what was issued and close the session, for a bounded time. Idempotent.
+
+        Guards are told first: the cluster passes on what they hold before its answer is here.
+        `hurried`: do not connect again for it.
+        """
+        if self._running and not self._home.is_fork:
+            self.requests.closing()
+            self._running = False
+            self.core.close(self._now(), hurried=hurried)
+            self._wakeup.set()
+            with real_time.move_on_after(CLOSE_TIMEOUT_S, shield=True):
+                await self._closed.wait()
+
+    def end(self, cause: str) -> None:
+        """Stop at once, as there is nothing any more to connect to; all that waits is told why."""
+        self._running = False
+        self.core.abandon(cause, self._now())
+        self._wakeup.set()
+
+    # what applications see
+
+    @property
+    def state(self) -> ConnectionState:
+        """What is known of the session; CLOSED in a fork, which has none."""
+        return ConnectionState.CLOSED if self._home.is_fork else self.core.state
+
+    @property
+    def limits(self) -> LimitsConfig:
+        """What the servers take; until one has said so, what the configuration says."""
+        return self.core.traffic.limits
+
+    @property
+    def session_id(self) -> int:
+        """The session's id; 0 while there is none that may own anything."""
+        session = self.core.session
+        return 0 if session.doomed else session.id
+
+    def is_overdue(self) -> bool:
+        """Whether the current session has passed its local deadline. See `has_expired`."""
+        self._home.check_process()
+        session = self.core.session
+        return session.owns and self.has_expired(session.id)
+
+    def has_expired(self, session_id: int) -> bool:
+        """Whether that session has ended or passed its local deadline. Safe from any thread.
+
+        Once true, it stays true and the session ends, even if an unread acknowledgement would
+        have extended the deadline. Raises UsageError in a forked process.
+        """
+        if self._home.is_fork:
+            self._home.check_process()
+        # The loop may replace the session at any point. Reading it last proves that the deadline
+        # was that of this session.
+        is_late = self._now() >= self.core.signs.local_deadline
+        session = self.core.session
+        if session.id != session_id or session.doomed:
+            return True
+        if is_late:
+            self._overdue = session
+        return self._overdue is session
+
+    @property
+    def directory(self) -> Handle:
+        """The directory of all resources."""
+        return self._directory
+
+    async def wait_ready(self, timeout: Duration | None = None) -> None:
+        """Wait until there is a session. Raises OperationTimeout naming the addresses and what went
+        wrong.
+        """
+        self._check()
+        if self.state is ConnectionState.CONNECTED:
+            return
+        ready = ConnectionReady(self.describe_connection)
+        self._ready[ready] = None
+        try:
+            if timeout is not None:
+                self.expire_after(ready, seconds(timeout))
+            await ready.waiter.wait()
+        finally:
+            self._ready.pop(ready, None)
+            ready.waiter.set_result(None)  # or it would stay among the timeouts
+
+    def states(self) -> StateChanges:
+        """Observe changes of state: `async with client.states() as changes: async for change in
+        changes`.
+        """
+        return StateChanges(self._observers, lambda: self.state is ConnectionState.CLOSED)
+
+    async def sleep(self, duration_s: float) -> None:
+        """Sleep, but raise ClosedError once the client is closed: nothing else wakes a thread."""
+        with real_time.move_on_after(duration_s):
+            async with self.states() as changes:
+                async for _ in changes:
+                    pass
+            self._check()
+
+    def enclosing_grants(self) -> list[Request]:
+        """Return the grants of this client whose blocks enclose the caller."""
+        found = [one for one in self.guarding.enclosing() if isinstance(one, Request)]
+        return [one for one in found if self.requests.find(one.resource, one.key) is one]
+
+    async def decided(self) -> None:
+        """Wait until it is decided whether it hands over what it holds. Not under a grant: the
+        decision waits for that code.
+        """
+        if self.leaving is not None and not self.enclosing_grants():
+            await self.leaving.wait()
+
+    async def stay(self) -> None:
+        """Wait while it is about to hand over what it holds. Raises ClosedError once it has."""
+        while self.leaving is not None:
+            await self.leaving.wait()
+            self._check()
+
+    @property
+    def guards(self) -> tuple[Request, ...]:
+        """All grants that have not ended."""
+        return tuple(one for one in self.requests.all() if one.is_granted)
+
+    @property
+    def guard_count(self) -> int:
+        """How many locks and leaderships are held."""
+        return len(self.guards)
+
+    def describe_connection(self) -> str:
+        """Where the client is connected, or has tried to, and what went wrong there."""
+        return self.core.connector.describe()
+
+    def __repr__(self) -> str:
+        where = self.describe_connection()
+        return f"<Client {self.state.value}, session {self.session_id or 'none'}, {where}>"
+
+    # what resources and calls use
+
+    def issue(self, call: Command) -> None:
+        """Queue a command. Raises as `ResourceHandle.send` says."""
+        self._check()
+        if self.collector is not None:
+            self.collector(call)
+            return
+        pipeline = self.core.pipeline
+        if len(pipeline.outbox) >= self.config.outbox_max:
+            raise self._overloaded(len(pipeline.outbox))
+        if len(call.body) > SMALL_BYTES or not call.target.id:
+            self._check_size(call)
+        pipeline.issue(call)
+        if not self._is_turn_asked:
+            self._is_turn_asked = True
+            self._call_soon(self._take_turn)
+
+    def collect(
+        self, collector: Callable[[Any], None] | None, waiter_type: type[Waiter[Any]] = Waiter
+    ) -> None:
+        """Hand over what is issued, rather than send it; until it is called with None."""
+        assert collector is None or self.collector is None, "commands are collected already"
+        self.collector, self.waiter_type = collector, waiter_type
+        # Collected commands share the timeout of their transaction.
+        self.default_timeout_s = None if collector else self.config.operation_timeout_s or None
+
+    def start_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a task that is cancelled when the client is left. It must not raise."""
+        self._check()
+        assert self._tasks is not None, "runs, and was never entered"
+        self._tasks.start_soon(function)
+
+    def warn(self, text: str) -> None:
+        """Log what goes wrong where no caller could be told."""
+        logger.warning("%s", text)
+
+    def check_alone(self, what: str) -> None:
+        """Raise UsageError in a transaction: `what` is more than one command."""
+        if self.collector is not None:
+            raise _several(what)
+
+    def issue_together(self, calls: Sequence[Command]) -> None:
+        """Queue commands that leave in one frame."""
+        waiting = len(self.core.pipeline.outbox) + len(calls) - 1
+        if waiting >= self.config.outbox_max:
+            raise self._overloaded(waiting)
+        self.core.issue_together(calls)
+        if not self._is_turn_asked:
+            self._is_turn_asked = True
+            self._call_soon(self._take_turn)
+
+    def read(self, call: Query) -> None:
+        """Queue a read."""
+        core = self.core
+        self._check()
+        if self.collector is not None:
+            raise UsageError(
+                f"{call.target!r}: a read cannot be done together with commands. Read before, and "
+                "let a condition such as if_version= guard the write"
+            )
+        if len(core.reads.queued) >= self.config.outbox_max:
+            raise self._overloaded(len(core.reads.queued))
+        if len(call.body) > SMALL_BYTES or not call.target.id:
+            self._check_size(call)
+        core.read(call)
+        if not self._is_turn_asked:
+            self._is_turn_asked = True
+            self._call_soon(self._take_turn)
+
+    def expire_after(self, pending: Pending, timeout_s: float) -> None:
+        """Call `pending.run_out()` after so long, unless it is done by then."""
+        if self._timeouts.add(self._now() + timeout_s, pending):
+            self._wakeup.set()
+
+    def check_process(self) -> None:
+        """Raise UsageError in a fork of the process that entered the client. Any thread may ask."""
+        self._home.check_process()
+
+    def log_error(self, what: str, error: BaseException) -> None:
+        """Log that the user's own code has failed where nobody would hear of it."""
+        logger.error("%s has failed: %r", what, error, exc_info=error)
+
+    def _check(self) -> None:
+        # The core ends a turn before the loop does: what came in between would never be answered.
+        if not self._running or self.core.state is ConnectionState.CLOSED:
+            if self._was_entered:
+                raise self.core.closed(f"is closed ({self._why_closed}): nothing was sent")
+            raise UsageError("this client is not running yet: use it inside `async with`")
+        self._home.check()
+
+    def _check_size(self, operation: SentOperation) -> None:
+        too_large = self.core.traffic.too_large(operation)
+        if too_large is not None:
+            raise too_large
+
+    def _overloaded(self, waiting: int) -> Overloaded:
+        return Overloaded(
+            f"{waiting} operations of this client wait to be sent, as many as outbox_max "
+            f"allows; it is {self.state.value}"
+        )
+
+    # the loop
+
+    async def _run(self) -> None:
+        """Turn until closed. Shielded: a cancelled body still needs the session to be closed."""
+        core, tasks, transport = self.core, self._tasks, self._transport
+        assert tasks is not None, "runs, and was never entered"
+        assert transport is not None, "connecting without a transport"
+        core.start()
+        try:
+            with self._loop_scope:
+                while not self._home.is_fork:
+                    now = self._turn()
+                    if core.state is ConnectionState.CLOSED:
+                        break
+                    self._attachments.start(tasks, transport, self.config)
+                    self._due = due = self._next_due()
+                    await self._wakeup.wait(None if due == NEVER else max(due - now, 0.0))
+                    if self._failure is not None:
+                        raise self._failure
+        finally:
+            self._running = False
+            if self._home.is_fork:
+                self._attachments.forget()
+            core.abandon("the client was left", self._now())
+            self._perform(core.effects(self._now()))
+            self._closed.set_result(None)
+
+    def _next_due(self) -> float:
+        return min(self.core.due_at, self._timeouts.due, self._turned_at + self._look_s)
+
+    def _notice_standstill(self, stood_s: float) -> None:
+        """Say that the event loop stood still for long: the common way to lose a lock."""
+        timeout_s = self.config.session_timeout_s
+        self.core.stood_still(self._turned_at, stood_s)
+        if stood_s >= timeout_s / 3 and self.core.session.owns:
+            logger.warning(
+                "the event loop stalled for %.1f s; after %g s locks and leaderships are lost. "
+                "Either the process was paused, or a call kept the GIL (run it in another "
+                "process), or async code blocked (run it with anyio.to_thread.run_sync)",
+                stood_s,
+                timeout_s,
+                extra={"folkmoot_event": "standstill", "folkmoot_seconds": stood_s},
+            )
+
+    def _take_for_next_session(self, now: float) -> Sequence[Command]:
+        """Set aside the commands issued since the last turn, if a pause has cost the session.
+
+        Not if anything was held: the code that issued them may have relied on it.
+        """
+        core = self.core
+        if now < core.local_deadline or self._overdue is core.session or not self._running:
+            return ()
+        if self.stopped_blocks or any(one.is_relied_on for one in self.requests.all()):
+            return ()
+        self._overdue = core.session
+        return core.pipeline.take_issued_after(self._issued_at_turn)
+
+    def _take_turn(self) -> None:
+        """Take a turn now, as a link has brought something, or tasks have issued something: one
+        task switch less than by waking the loop.
+
+        What fails here is not the link's fault: it comes out of the loop.
+        """
+        if self._home.is_fork:
+            return
+        try:
+            self._turn()
+        except Exception as error:  # noqa: BLE001 - raised in the loop
+            self._failure = error
+        is_over = self._failure is not None or self.core.state is ConnectionState.CLOSED
+        if is_over or self._next_due() < self._due:
+            self._wakeup.set()
+
+    def _turn(self) -> float:
+        """Take what has arrived, let time pass, and do what follows from both."""
+        core, self._is_turn_asked = self.core, False
+        now = self._now()
+        stood_s, self._turned_at = now - self._turned_at, now
+        carried: Sequence[Command] = ()
+        if stood_s > 2 * self._look_s:
+            self._notice_standstill(stood_s)
+            carried = self._take_for_next_session(now)
+        while self._dropped:
+            core.traffic.release(self._dropped.popleft())
+        attachments = self._attachments
+        if attachments.inbox or now >= attachments.look_at:
+            attachments.feed(core, now)
+        if self._overdue is core.session:
+            core.deadline_passed(now)
+        if now >= core.due_at:
+            core.tick(now)
+        if carried:
+            core.issue_carried(carried)
+        self._issued_at_turn = core.pipeline.issued
+        if now >= self._timeouts.due:
+            self._timeouts.run(now)
+        self._perform(core.effects(now))
+        return now
+
+    def _perform(self, effects: SessionEffects) -> None:
+        if self.recorder is not None and not self._home.is_fork:
+            self.recorder.record(effects)
+        if effects.send:
+            self._attachments.send(effects.send)
+        if (effects.connect or effects.disconnect) and self._attachments.perform(effects):
+            self._wakeup.set()
+        for warning in effects.warnings:
+            logger.warning("%s", warning, extra={"folkmoot_event": "outage"})
+        for operation in effects.answers:
+            operation.finished()
+        for request in effects.admin:
+            request.finished()
+        for notice in effects.notices:
+            if isinstance(notice, Event):
+                self._publish(notice)
+            else:
+                self._announce(notice)
+
+    @abstractmethod
+    def _publish(self, event: Event) -> None:
+        """Deliver an event to its resource."""
+
+    @abstractmethod
+    def _notify_resources(self, state: ConnectionState, cause: str) -> None:
+        """Report a change of state to the resources' listeners."""
+
+    def _announce(self, change: StateChange) -> None:
+        state, cause = change.state, change.cause
+        level = logging.WARNING if state is ConnectionState.EXPIRED else logging.INFO
+        fields = {
+            "folkmoot_event": "session",
+            "folkmoot_session": change.session_id,
+            "folkmoot_state": state.value,
+            "folkmoot_cause": cause,
+        }
+        name = change.session_id or "none"
+        logger.log(level, "session %s is %s: %s", name, state.value, cause, extra=fields)
+        self.sessions_lost += state is ConnectionState.EXPIRED
+        if state is ConnectionState.CLOSED:
+            self._why_closed = cause
+        self.requests.state_changed(change)
+        self._notify_resources(state, cause)
+        for observer in tuple(self._observers):
+            observer.add(change)
+        for ready in tuple(self._ready):
+            ready.announce(state, self.core.closed)
+
+
+def _several(what: str) -> UsageError:
+    """Say that something is more than one command, and so can be no part of a transaction."""
+    return UsageError(f"{what} is not a single command: it cannot be done in a transaction")

@@ -1,0 +1,47 @@
+"""Handles and calls that report to the client's telemetry."""
+
+from __future__ import annotations
+
+from typing import Any, TypeVar
+
+from folkmoot.core.client.resource import Call, ResourceHandle, name_of
+from folkmoot.core.types import Duration
+
+R = TypeVar("R")
+
+
+class ObservedCall(Call[R]):
+    """A command of which telemetry hears."""
+
+    __slots__ = ("name",)
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        name: str,
+        args: tuple[Any, ...],
+        fence: tuple[int, int] | None,
+    ) -> None:
+        super().__init__(resource, name, args, fence)
+        self.name = name
+
+    async def wait(self, timeout: Duration | None = None) -> R:
+        """Return the answer (see `Call.wait`)."""
+        telemetry = self.resource.client.telemetry
+        assert telemetry is not None, f"{self.name!r} is observed, and nobody listens"
+        with telemetry.operation(self.resource, self.name):
+            return await super().wait(timeout)
+
+
+class ObservedHandle(ResourceHandle):
+    """A resource of which telemetry hears."""
+
+    __slots__ = ()
+    call_type = ObservedCall
+
+    async def query(self, operation: Any, *args: Any, **options: Any) -> Any:  # type: ignore[override]
+        """Read (see `ResourceHandle.query`)."""
+        telemetry = self.client.telemetry
+        assert telemetry is not None, f"{self!r} is observed, and nobody listens"
+        with telemetry.operation(self, name_of(operation, "query")):
+            return await super().query(operation, *args, **options)
