@@ -26,6 +26,7 @@ from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, fro
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.policy import EVERYTHING
+from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.frame import FrameReader, encode_frame
 
 TIMEOUT_S = 0.8
@@ -98,7 +99,7 @@ class Conversation:
     async def command(self, resource: int | list[Any], name: str, *arguments: object) -> Any:
         """Do a command, in a session of its own. Raises OutcomeUnknown if no answer comes."""
         await self.read(DIRECTORY, "count", consistency="linearizable")  # now it has an identity
-        who = f"{self._connection.identity or 'an operator'} (on the page)"
+        who = f"{self._connection.identity or 'the console'}{OPERATOR_SUFFIX}"
         opening = encode(FrameType.OPEN_SESSION, token_bytes(SECRET_BYTES), _SESSION_MS, who)
         session, *_ = await self._exchange(opening)
         body = encode_commands(session, 1, 0, 0, [[resource, name, [*arguments]]])

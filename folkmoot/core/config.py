@@ -214,7 +214,7 @@ class LimitsConfig:
     sessions_max: int = _number(100_000, 1, 1 << 24)
     """Replicated. Maximum open sessions. At the limit, a new session evicts one that was never
     used, or fails with `LimitExceeded`. The last quarter is reserved for addresses with few
-    sessions."""
+    sessions. Administrators have eight more, for the console and `folkmoot session end`."""
     session_window: int = _number(4096, 1, 1 << 20)
     """Replicated. Maximum in-flight commands and cached results per session. Further commands
     fail with `Overloaded`."""

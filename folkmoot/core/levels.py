@@ -17,7 +17,8 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
     program level   what it brought
     1               everything up to 0.3.0 (entries of 0.1.0: `EntryContext.is_first_release`)
     2               machines may publish events of any kind; an entry may own over 65,536 items
-    3               resources record the codec of their values; keys can expire by wall time
+    3               resources record the codec of their values; keys can expire by wall time;
+                    sessions are reserved for operators
 
 A machine may also gain a command, a parameter or a setting in the same version. So beside the
 levels the configuration lists the CALLS that all members have, each as a checksum. They change

@@ -21,7 +21,7 @@ from folkmoot.core.usage_hints import instead
 from folkmoot.transport.backend import IN_CALLBACK, is_stray_cancellation
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import Client
+    from folkmoot.core.client.driver import SessionDriver
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,7 +46,7 @@ class Stream(Protocol[T_co]):
 
 
 async def next_item(
-    stream: Stream[T], client: Client, failed: Callable[[FolkmootError], object] = bool
+    stream: Stream[T], client: SessionDriver[Any], failed: Callable[[FolkmootError], object] = bool
 ) -> T:
     """Read in the background: log and retry the errors that an operator can resolve."""
     delay_s = _FIRST_DELAY_S
@@ -84,7 +84,9 @@ class Callback:
     until it or the cluster is closed. Leaving the block closes it and waits for a running call.
     """
 
-    def __init__(self, client: Client, stream: Stream[T], function: Callable[[T], object]) -> None:
+    def __init__(
+        self, client: SessionDriver[Any], stream: Stream[T], function: Callable[[T], object]
+    ) -> None:
         check_callback(function)
         self.error: Exception | None = None
         """The error that ended the subscription, such as `ResourceDeleted`."""
@@ -166,7 +168,7 @@ class Callback:
 
 
 class _HasWatch(Protocol[P, T_co]):
-    _client: Client
+    _client: SessionDriver[Any]
 
     def watch(self, *args: P.args, **kwargs: P.kwargs) -> Stream[T_co]: ...
 

@@ -142,7 +142,7 @@ def test_a_lock_is_taken_only_from_the_one_that_the_question_named(scene: Scene)
     scene.answer("Break lock", "nothing was changed")
     scene.do(holders, "Break lock", "was taken")
     assert second.wait() == 79
-    expect(scene.part("History")).to_contain_text("an operator (on the page) took it from bob")
+    expect(scene.part("History")).to_contain_text("the console (operator) took it from bob")
 
 
 def test_evicting_and_electing(scene: Scene) -> None:
