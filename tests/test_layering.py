@@ -27,22 +27,24 @@ GROUND = "folkmoot.core"
 ROOMS = {
     "folkmoot.transport": "",
     GROUND: "transport",
+    "folkmoot.core.budget": "core",
     "folkmoot.core.raft": "core transport",
-    "folkmoot.core.storage": "core transport",
+    "folkmoot.core.storage": "core transport core.budget",
     "folkmoot.core.state": "core transport",
     "folkmoot.core.session": "core transport",
-    "folkmoot.core.snapshot": "core transport core.raft core.state",
-    "folkmoot.core.replica": "core transport core.raft core.state core.snapshot",
+    "folkmoot.core.snapshot": "core transport core.budget core.raft core.state",
+    "folkmoot.core.replica": "core transport core.budget core.raft core.state core.snapshot",
     "folkmoot.core.client": "core transport core.session",
     "folkmoot.core.server": (
-        "core transport core.raft core.state core.snapshot core.replica core.storage"
+        "core transport core.raft core.state core.snapshot core.replica core.storage core.budget"
     ),
-    "folkmoot.views": "",
+    "folkmoot.views": "core.budget",
     "folkmoot.primitives": "core transport core.session core.client core.state",
 }
 """Which rooms each may import from, beside itself and the words."""
 PURE_ROOMS = tuple(
-    f"folkmoot.core.{room}" for room in ("raft", "state", "session", "snapshot", "replica")
+    f"folkmoot.core.{room}"
+    for room in ("budget", "raft", "state", "session", "snapshot", "replica")
 )
 WORDS = (
     "folkmoot.core.config",

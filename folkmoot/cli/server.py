@@ -24,6 +24,7 @@ from folkmoot.cli.invocation import typed
 from folkmoot.cli.machines import load_machine, machine_option
 from folkmoot.cli.options import CliCommand, Options
 from folkmoot.cli.platforms import require_posix
+from folkmoot.core.budget.host import default_memory_reserve
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -37,10 +38,6 @@ log = logging.getLogger("folkmoot.server")
 
 WATCH_INTERVAL_S = 0.25
 """How often the server looks at its own role, to log when it changes."""
-MEMORY_RESERVE_BYTES = 256 << 20
-"""`storage.memory_reserve_bytes` where it is not given: this process is all the server's own. On a
-small machine it is a quarter of what the process may take at its start.
-"""
 DRAW_INTERVAL_S = 0.1
 """How often a bar on a terminal is brought up to date."""
 
@@ -242,7 +239,7 @@ def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[st
 def _memory_reserve() -> int:
     from folkmoot.core.server.free_memory import FreeMemory
 
-    return min(MEMORY_RESERVE_BYTES, max(FreeMemory(0)() or 0, 0) // 4)
+    return default_memory_reserve(FreeMemory(0)())
 
 
 def check(config: NodeConfig) -> None:

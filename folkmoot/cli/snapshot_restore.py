@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.cli.progress_bar import progress
+from folkmoot.core.budget.host import fits
 from folkmoot.core.errors import StorageFull, UsageError
 from folkmoot.core.identity import Identity
 from folkmoot.core.snapshot.new_cluster import Beginning, beginning
@@ -155,7 +156,7 @@ def _check_room(directory: Path, backup: Backup) -> None:
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     found = os.statvfs(parent)
     free = found.f_bavail * found.f_frsize
-    if backup.size_bytes > free:
+    if not fits(backup.size_bytes, free):
         raise NoRoomToRestore(
             f"{directory} needs {backup.size_bytes} bytes, but only {free} are free"
         )

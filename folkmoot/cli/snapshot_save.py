@@ -27,6 +27,7 @@ from folkmoot.cli.members import look
 from folkmoot.cli.offline import replayed, stopped_member
 from folkmoot.cli.progress_bar import progress
 from folkmoot.cli.server_questions import Conversation, Expected, conversation
+from folkmoot.core.budget.host import fits
 from folkmoot.core.errors import (
     ConnectionLost,
     NoLeader,
@@ -126,7 +127,7 @@ class SaveTarget:
         with self._naming_itself():
             writer = BackupWriter(files, self.partial, table)
         needed, free = writer.table.size_bytes, self.files.free_bytes()
-        if needed > free:
+        if not fits(needed, free):
             raise NoRoomToSave(f"{self.path} needs {needed} bytes, but only {free} are free")
         return writer
 

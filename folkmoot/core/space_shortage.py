@@ -1,6 +1,6 @@
 """A shortage of disk or memory: which server has it, and what clients are told.
 
-Pure: no I/O, no clock, no randomness. When there is one is decided in core/replica/storage_full.py.
+Pure: no I/O, no clock, no randomness. When there is one is decided in core/budget/.
 """
 
 from __future__ import annotations

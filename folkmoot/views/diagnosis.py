@@ -8,13 +8,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.views.problems import MEASURES, State
 from folkmoot.views.units import size
 
 SYNC_MAX_MS = 25.0
 CLOCK_OFFSET_MAX_S = 2.0
-MEMORY_MIN_BYTES = 256 << 20
-ROOM_MIN_BYTES = 500_000_000
 _FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
 _REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3", "fuse.sshfs"})
 
@@ -72,7 +71,7 @@ def of_host(host: Mapping[str, Any]) -> Iterator[Finding]:
     yield Finding(State.OK, "versions", f"{host['python']}, {loop}, {host['system']}")
     if free is not None:
         advice = "Add memory: all data is kept in memory, and writes are rejected when it is full."
-        yield judged("memory", f"{size(max(free, 0))} free", advice, warns=free < MEMORY_MIN_BYTES)
+        yield judged("memory", f"{size(max(free, 0))} free", advice, warns=is_memory_tight(free))
     if swap is not None:
         text = (
             f"{size(swap)}, with {size(host['swapped_bytes'])} of this process" if swap else "none"
@@ -92,8 +91,8 @@ def of_space(free_bytes: int, reserve_bytes: int) -> Finding:
     """Judge the room on a disk."""
     text = f"{size(free_bytes)} free, with a reserve of {size(reserve_bytes)}"
     advice = "Free some space or enlarge the disk: a leader rejects writes below its reserve."
-    room = free_bytes - reserve_bytes
-    return judged("disk space", text, advice, warns=room < ROOM_MIN_BYTES, fails=room < 0)
+    warns, fails = is_disk_tight(free_bytes, reserve_bytes), not fits(reserve_bytes, free_bytes)
+    return judged("disk space", text, advice, warns=warns, fails=fails)
 
 
 def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Finding:

@@ -6,6 +6,7 @@ import enum
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from folkmoot.core.budget.host import headroom
 from folkmoot.views.members import ClusterView, MemberView
 
 
@@ -148,6 +149,6 @@ def _of_member(member: MemberView) -> Iterator[tuple[str, float]]:
         yield "lag", member.lag
     yield "clients", 100 * status["connections"] / status["connections_max"]
     if storage.get("free_bytes") is not None:
-        yield "disk", (storage["free_bytes"] - storage["reserve_bytes"]) / 1e6
+        yield "disk", headroom(storage["free_bytes"], storage["reserve_bytes"]) / 1e6
     if status.get("certificate_ends_at"):
         yield "certificate", (status["certificate_ends_at"] - status["unix_s"]) / 86_400

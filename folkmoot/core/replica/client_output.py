@@ -16,13 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
 from folkmoot.core.replica.gatekeeper import Gatekeeper
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.read_queue import PendingRead, Query, ReadQueue
-from folkmoot.core.replica.storage_full import Reserves
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 
 PULL_BYTES = 512 << 10
@@ -37,8 +37,6 @@ _FRAME_BYTES_MIN = 2 << 10
 """What even the smallest frame counts for in that, as it takes some 10 us to make."""
 RESUMED_MAX = 256
 """So many reads and sessions are looked at in one turn that are due."""
-_OF_RESERVE = 8
-"""While memory is low, all links may hold this part of its reserve."""
 _LOOK_WRITES = 32
 """The clock is looked at after so many writes."""
 
@@ -57,7 +55,7 @@ class ClientOutput:
         table: ConnectionTable,
         reads: ReadQueue,
         gatekeeper: Gatekeeper,
-        reserves: Reserves,
+        memory: MemoryBudget,
         timings: Timings,
         on_current: Callable[[PendingRead], None],
     ) -> None:
@@ -65,7 +63,7 @@ class ClientOutput:
         self._table = table
         self._reads = reads
         self._gatekeeper = gatekeeper
-        self._reserves = reserves
+        self._memory = memory
         self._timings = timings
         self._on_current = on_current
         """Continues a resume or an admin request that waited for this server to catch up."""
@@ -212,9 +210,7 @@ class ClientOutput:
         unsent_bytes = connection.link.unsent_bytes
         self._full_bytes += unsent_bytes - self._full.get(connection, 0)
         self._full[connection] = unsent_bytes
-        limit, memory = self._local.config.limits.unsent_bytes_max, self._reserves.memory
-        if memory.shortage is not None:  # what is left of it is for others
-            limit = min(limit, memory.reserve_bytes // _OF_RESERVE)
+        limit = self._memory.output_limit(self._local.config.limits.unsent_bytes_max)
         while self._full_bytes > limit:
             slowest = next(iter(self._full))
             why = f"{self._full_bytes} bytes wait for clients, the limit is {limit}"

@@ -7,7 +7,7 @@ Pure: no I/O, no clock, no randomness.
                proposed, as a client's frame is: what is in the log is there for good. It carries
                no answer back: the forwarding server answers when it has applied the entry itself.
     ROOM       a leader says whether its disk is low: on a change, to members that come up, and
-               again and again while it is (see core/replica/storage_full.py)
+               again and again while it is (see core/replica/space_monitor.py)
 
     INFO       what a member says of itself has changed (core/replica/greeting.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom

@@ -29,9 +29,6 @@ class StoragePort(SnapshotPort, Protocol):
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         """Batches from the one that holds `first_index`."""
 
-    def free_bytes(self) -> int:
-        """Bytes that are free on its disk."""
-
     def status(self) -> dict[str, Any]:
         """Plain data for operators."""
 

@@ -24,6 +24,8 @@ from typing import Any
 import attrs
 
 from folkmoot.core.batch import Batch
+from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, RemoteProtocolError
@@ -69,10 +71,10 @@ from folkmoot.core.replica.read_gate import ReadGate
 from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.session_listing import SessionRequests
+from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.replica.standing import Standing
 from folkmoot.core.replica.state_comparison import StateComparison
 from folkmoot.core.replica.status import StatusReport
-from folkmoot.core.replica.storage_full import Reserves
 from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 from folkmoot.core.replica.upkeep import Upkeep
@@ -127,15 +129,16 @@ class Replica:
         self.router = Router(
             config, raft, multiplexer, self.outstanding, self.counts, peers.is_full
         )
-        self.reserves = Reserves(config.node_id, kept.reserve_bytes, kept.memory_reserve_bytes)
+        memory = MemoryBudget(config.node_id, kept.memory_reserve_bytes)
+        self.reserves = SpaceMonitor(DiskBudget(config.node_id, kept), memory)
         self.free_memory: Callable[[], int | None] = lambda: None
         """Bytes of memory that this process may still take; None: unknown."""
         known = multiplexer.known_faults
         self.findings = Findings(config.node_id, retry_s, multiplexer.index, known)
         self.comparison = StateComparison(self.local, self.post)
-        self.compacting = CompactionPolicy(kept, raft, multiplexer, storage)
+        self.compacting = CompactionPolicy(kept, raft, multiplexer, storage, self.reserves.disk)
         self.snapshots = Snapshots(
-            raft, self.compacting, storage, kept, self._free_memory, self.post, self._trace
+            raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
         )
         self.reads = ReadQueue()
         self.member_types = MemberTypes(multiplexer.directory.calls())
@@ -181,7 +184,13 @@ class Replica:
         backlog = Backlog(local, table, outstanding, meter)
         read_gate = ReadGate(local, table, self.reads, access, meter)
         answers = ClientOutput(
-            local, table, self.reads, access, self.reserves, self.timings, self._continue_request
+            local,
+            table,
+            self.reads,
+            access,
+            self.reserves.memory,
+            self.timings,
+            self._continue_request,
         )
         shortage = self.storage_tasks.shortage
         self.gate = CommandGate(

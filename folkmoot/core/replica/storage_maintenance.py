@@ -11,7 +11,7 @@ from folkmoot.core.raft import Role
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import encode_shortage
 from folkmoot.core.replica.ports import Post, StoragePort
-from folkmoot.core.replica.storage_full import Reserves
+from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.snapshot.snapshots import Snapshots
@@ -28,7 +28,7 @@ class StorageMaintenance:
         self,
         local: LocalMember,
         storage: StoragePort,
-        reserves: Reserves,
+        reserves: SpaceMonitor,
         compacting: CompactionPolicy,
         snapshots: Snapshots,
         findings: Findings,
@@ -53,13 +53,13 @@ class StorageMaintenance:
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
-        if self._reserves.wants_look(now):
-            self._look_at_reserves(now)
+        if self._reserves.is_due(now):
+            self._measure(now)
 
     def after(self, now: float, applicable: int) -> None:
         """Advance snapshots and compaction. `applicable` is the last committed, durable index."""
         raft, snapshots = self._local.raft, self._snapshots
-        if raft.role is Role.LEADER and self._reserves.must_tell(raft.term):
+        if raft.role is Role.LEADER and self._reserves.take_announcement(raft.term):
             self._tell_shortage()
         self._is_exchanging = not snapshots.is_idle
         if self._is_exchanging:
@@ -97,19 +97,14 @@ class StorageMaintenance:
         receiving = self._snapshots.status()["receiving"]
         return {"backups": len(self._snapshots.backups), "receiving": receiving, "storage": found}
 
-    def _look_at_reserves(self, now: float) -> None:
-        # Answers and events that clients leave unacknowledged are in each snapshot, and the log may
-        # grow by as much until the next: that room is spoken for.
-        kept_bytes = self._local.multiplexer.sessions.kept.size_bytes
-        free_bytes = max(self._storage.free_bytes() - 2 * kept_bytes, 0)
-        disk, memory_bytes = self._reserves.disk, self._free_memory()
-        disk.reserve_bytes = self._compacting.keep_room(free_bytes)
-        coming = self._local.raft.last_index - self._local.multiplexer.index
-        for changed in self._reserves.looked(free_bytes, now, memory_bytes, coming):
-            self._local.trace(changed)
-        if warning := self._reserves.warning(self._local.config.storage.log_room_bytes):
-            self._local.trace(warning)
-        if disk.shortage is not None:
+    def _measure(self, now: float) -> None:
+        unapplied = self._local.raft.last_index - self._local.multiplexer.index
+        events = self._compacting.measure_disk()
+        events += self._reserves.memory.observe(self._free_memory(), unapplied)
+        self._reserves.measured(now)
+        for event in events:
+            self._local.trace(event)
+        if self._reserves.disk.shortage is not None:
             self._snapshots.receiver.make_room()
 
     def _tell_shortage(self) -> None:
@@ -135,9 +130,8 @@ class StorageMaintenance:
             for failed in compacting.slice():
                 self._findings.could_not_save(failed.resource_id)
                 self._local.trace(failed)
-        shortage = self._reserves.disk.shortage
-        if shortage is not None or compacting.wants_tick(now):
-            compacting.tick(now, low=shortage, sending=self._snapshots.sender.oldest)
+        if self._reserves.disk.shortage is not None or compacting.wants_tick(now):
+            compacting.tick(now, sending=self._snapshots.sender.oldest)
 
     def _go_over(self, state: Multiplexer) -> None:
         """Switch to the state from another member's snapshot."""

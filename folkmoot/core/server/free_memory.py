@@ -1,7 +1,7 @@
 """The memory that this process may still take, as far as the system says.
 
 Not pure: it reads /proc and /sys. `core/server/server.py` hands it to the replica, which asks once
-a second and every few MiB written (core/replica/storage_full.py). It is the least of what these
+a second and every few MiB written (core/replica/space_monitor.py). It is the least of what these
 leave:
 
     the address space of the process    ulimit -v, less what is mapped

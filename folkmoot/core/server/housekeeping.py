@@ -201,7 +201,7 @@ class Housekeeping:
         """Take a few steps, then say until when to sleep."""
         begun_s = worked_s = time.thread_time()
         try:
-            self._check_room()
+            self._store.space().check_compaction()
             for written in self._steps:
                 worked_s = time.thread_time()
                 if worked_s - begun_s >= _STEP_S:
@@ -216,12 +216,6 @@ class Housekeeping:
                 )
             self._has_lacked_room = True
             self._give_up()
-
-    def _check_room(self) -> None:
-        """Leave the last of the disk to the log: a write of its own that fails stops the server."""
-        free_bytes, needed = self._store.free_bytes(), self._config.log_room_bytes
-        if free_bytes < needed:
-            raise StorageFull(f"{free_bytes} bytes are free, the log may need {needed}")
 
     def _install(self) -> None:
         assert self._compaction is not None, "nothing to install"

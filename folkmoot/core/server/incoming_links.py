@@ -362,10 +362,7 @@ class IncomingLinks:
 
     def _weigh(self) -> None:
         """Close the clients with the largest unfinished frames while all have too many bytes."""
-        free_bytes = self.replica.reserves.memory.free_bytes
-        bytes_max = UNFINISHED_BYTES_MAX
-        if free_bytes is not None:
-            bytes_max = min(bytes_max, free_bytes // 4)
+        bytes_max = self.replica.reserves.memory.input_limit(UNFINISHED_BYTES_MAX)
         if len(self.client_links) * self._limits.frame_bytes_max <= bytes_max:
             return
         weights = [(client.link.unfinished_bytes, client) for client in self.client_links]

@@ -290,9 +290,8 @@ class Server:
         self.replica.local.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         self._check_members(raft.configuration)
-        reserve_bytes = config.storage.memory_reserve_bytes
-        if reserve_bytes:
-            self.replica.free_memory = FreeMemory(2 * reserve_bytes)
+        if config.storage.memory_reserve_bytes:
+            self.replica.free_memory = FreeMemory(self.replica.reserves.memory.plenty_bytes)
         self.replica.report.version, self.replica.report.self_report = (
             __version__,
             self._self_report,

@@ -34,15 +34,15 @@ from typing import Any, Protocol
 
 import attrs
 
+from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.raft import Configuration, Raft
-from folkmoot.core.snapshot.compaction_room import CompactionRoom
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
 from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKind
-from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.machine_faults import NotSaved
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.trace import TraceEvent
 from folkmoot.transport.codec import pack, unpack
 
 SLICE_BYTES = 64 << 10
@@ -53,8 +53,6 @@ RETRY_S = 5.0
 """After a compaction that a full disk ended, the next is tried this much later."""
 ROOM_S = 10.0
 """While the disk is low a compaction is begun this often, if anything was applied meanwhile."""
-_KEPT_PART = 4
-"""While the disk is low, the log kept for a follower is at most this part of what is free."""
 
 
 class CompactionPort(Protocol):
@@ -68,6 +66,9 @@ class CompactionPort(Protocol):
 
     def wants_cleaning(self) -> bool:
         """Whether another compaction, at the same index, would turn what is dead into room."""
+
+    def free_bytes(self) -> int:
+        """The free space on the disk."""
 
     def state_bytes(self) -> int:
         """The size of the file that each compaction writes anew."""
@@ -95,6 +96,7 @@ class CompactionPolicy:
         raft: Raft,
         multiplexer: Multiplexer,
         storage: CompactionPort,
+        budget: DiskBudget,
     ) -> None:
         self.index = multiplexer.index
         self.is_stopped = False
@@ -107,7 +109,8 @@ class CompactionPolicy:
         self._storage = storage
         self._applied_bytes = 0
         self._threshold = config.compaction_log_bytes
-        self._room = CompactionRoom(config, self._kept_bytes)
+        self._budget, self._estimate = budget, budget.compaction
+        self._estimate.reset(self._kept_bytes)
         self._wanted = 0
         self._is_running = False
         self._is_rolling = False
@@ -128,7 +131,7 @@ class CompactionPolicy:
 
     def applied(self, size_bytes: int) -> bool:
         """Note that so many bytes of log were applied; say whether that made a compaction due."""
-        self._room.applied(size_bytes)
+        self._estimate.applied(size_bytes)
         before, self._applied_bytes = self._applied_bytes, self._applied_bytes + size_bytes
         return before < self._threshold <= self._applied_bytes
 
@@ -146,16 +149,17 @@ class CompactionPolicy:
         # An earlier compaction may have spared the files that the offer has pinned until now.
         self._may_be_unclean, self._trim_at = True, now + TRIM_S
 
-    def keep_room(self, free_bytes: int) -> int:
-        """See to it that the next compaction fits on the disk; return the reserve that this takes.
-
-        Where room is short it is due early, so that there is some for what comes meanwhile.
-        """
-        sizes = free_bytes, self._storage.state_bytes(), self._kept_bytes
-        reserve_bytes = self._room.reserve(*sizes, is_running=self._is_running)
-        if 2 * self._applied_bytes >= free_bytes - reserve_bytes:
+    def measure_disk(self) -> list[TraceEvent]:
+        """Update the disk budget, and compact early if it says so. Return the events to log."""
+        events = self._budget.observe(
+            self._storage.free_bytes(),
+            state_bytes=self._storage.state_bytes(),
+            unacked_bytes=self._kept_bytes,
+            is_compacting=self._is_running,
+        )
+        if self._budget.must_compact_early(self._applied_bytes):
             self._threshold = self._config.compaction_log_bytes
-        return reserve_bytes
+        return events
 
     @property
     def _kept_bytes(self) -> int:
@@ -189,7 +193,7 @@ class CompactionPolicy:
         boundary = self._storage.boundary_from(index)
         if boundary == index:
             self._multiplexer.freeze()
-            self._room.frozen(self._kept_bytes)
+            self._estimate.frozen(self._kept_bytes)
             self._is_running = True
             self._applied_bytes = 0
             self._retry_at = None
@@ -245,7 +249,7 @@ class CompactionPolicy:
             self._retry_at = 0.0  # the next `tick` says when
             return
         self.index = index
-        self._room.compacted()
+        self._estimate.compacted()
         self._retry_at = None
         self._may_be_unclean = True
         self._threshold = max(self._config.compaction_log_bytes, records_bytes)
@@ -258,41 +262,36 @@ class CompactionPolicy:
         """Whether `tick` has anything to do while the disk is not low."""
         return now >= self._trim_at or self._retry_at is not None or self._is_making_room
 
-    def tick(self, now: float, *, low: Shortage | None, sending: int | None) -> None:
+    def tick(self, now: float, *, sending: int | None) -> None:
         """Give log up that is not needed, and have room made where the disk is low.
 
-        `low` is None unless it is; `sending` is what the oldest snapshot under way speaks for.
+        `sending` is what the oldest snapshot under way speaks for.
         """
         if self.is_stopped:
             return
-        if low is None:
+        is_low = self._budget.shortage is not None
+        if not is_low:
             self._is_making_room = False
         elif now >= self._room_at and not self._is_running:
             self._room_at = now + ROOM_S
-            self._make_room(low.free_bytes)
+            self._make_room()
         if self._retry_at is not None and now >= self._retry_at:
             self._try_again(now)
         if now < self._trim_at:
             return
         self._trim_at, self._cannot_roll = now + TRIM_S, False
-        self._trim(now, low=low, sending=sending)
-        if low is not None or self._may_be_unclean:
+        self._trim(now, sending=sending)
+        if is_low or self._may_be_unclean:
             self._clean()
 
-    def _trim(self, now: float, *, low: Shortage | None, sending: int | None) -> None:
+    def _trim(self, now: float, *, sending: int | None) -> None:
         start = self._raft.log.start_index
         if start >= self.index:
             return
-        config = self._config
-        keep, keep_max = config.log_keep_bytes, config.log_keep_bytes_max
         needed = self._raft.reachable_match(now)
         if sending is not None:
             needed = sending if needed is None else min(needed, sending)
-        if low is not None:
-            # Some is still kept: a member that restarts may have no room for the whole state.
-            keep_max = min(max(keep, keep_max), low.free_bytes // _KEPT_PART)
-            keep = 0 if low.is_spent else min(keep, keep_max)
-        target = self._storage.trim_target(keep, max(keep, keep_max), needed)
+        target = self._storage.trim_target(*self._budget.log_retention(), needed)
         if target is not None and target > start:
             # Consensus first: what it does not know any more it does not read.
             self._raft.compact(target, now)
@@ -311,7 +310,7 @@ class CompactionPolicy:
             self._is_running = True
             self._hand_over(handed)
 
-    def _make_room(self, low_bytes: int) -> None:
+    def _make_room(self) -> None:
         """Have what is dead become room: commands are refused, so nothing else fills a segment.
 
         Once as the disk becomes low, and then whenever more has died. A compaction that was left
@@ -319,12 +318,11 @@ class CompactionPolicy:
         segment that the log goes on in meanwhile, twice over: a disk that has none would stop the
         server, which it was to be spared.
         """
-        has_shrunk = self._multiplexer.anything_died or self._room.was_acknowledged(
+        has_shrunk = self._multiplexer.anything_died or self._estimate.was_acknowledged(
             self._kept_bytes
         )
         is_worth_it = has_shrunk or not self._is_making_room
-        enough = low_bytes >= self._config.log_room_bytes
-        if is_worth_it and enough and self._applied_bytes:
+        if is_worth_it and self._budget.can_compact and self._applied_bytes:
             self._is_making_room = True
             self._retry_at = None
             self.want(self._multiplexer.index)
@@ -356,7 +354,7 @@ class CompactionPolicy:
         """Go on with a state that was restored from another server's snapshot."""
         self._multiplexer = multiplexer
         self.index = multiplexer.index
-        self._room = CompactionRoom(self._config, self._kept_bytes)
+        self._estimate.reset(self._kept_bytes)
         self.is_stopped = self._is_running = False
         self._handed = self._retry_at = None
         self._applied_bytes = 0

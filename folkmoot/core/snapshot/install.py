@@ -20,6 +20,7 @@ import enum
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
+from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.log_write import LogPoint
 from folkmoot.core.raft import Configuration, Raft, Role
@@ -81,16 +82,14 @@ class SnapshotInstall:
         compacting: CompactionPolicy,
         storage: InstallPort,
         free_memory: Callable[[], int | None],
-        memory_reserve_bytes: int,
+        budget: MemoryBudget,
     ) -> None:
         self._free_memory = free_memory
-        self._reserve_bytes = memory_reserve_bytes
+        self._budget = budget
         self._raft = raft
         self._receiver = receiver
         self._compacting = compacting
         self._storage = storage
-        self._refused_at_bytes = 0
-        """The least free memory of the first attempt that was given up since one succeeded."""
         self._clear()
 
     def _clear(self) -> None:
@@ -103,8 +102,6 @@ class SnapshotInstall:
         self._configuration: Configuration | None = None
         self._point = LogPoint()
         self._transfer = 0
-        self._least_free_bytes = 0
-        """Of memory: with less, restoring is given up."""
         self._look_at = 0.0
 
     @property
@@ -143,25 +140,20 @@ class SnapshotInstall:
         self._source = self._storage.received()
         self._steps = self._restoring(present, self._source)
         self.phase = InstallState.RESTORING
-        free_bytes = self._free_memory() or 0
-        # A server that is low already may take half of what it has: a small snapshot is its cure.
-        self._least_free_bytes = min(self._reserve_bytes, free_bytes) // 2
-        if refused_at := self._refused_at_bytes:
-            # Python keeps what the last attempt took. This one may use that again, and little more.
-            self._least_free_bytes = max(refused_at // 2, min(refused_at, free_bytes))
+        self._budget.begin_restore(self._free_memory())
 
     def _has_memory(self, now: float) -> bool:
         """Give up where the new state does not fit beside the old: that would end each start."""
-        if not self._least_free_bytes or now < self._look_at:
+        if not self._budget.restore_floor_bytes or now < self._look_at:
             return True
         self._look_at, free_bytes = now + MEMORY_LOOK_S, self._free_memory()
-        if free_bytes is None or free_bytes >= self._least_free_bytes:
+        if free_bytes is None or self._budget.allows_restore(free_bytes):
             return True
         self._give_up(free_bytes)
         return False
 
     def _give_up(self, free_bytes: int) -> None:
-        self._refused_at_bytes = self._refused_at_bytes or self._least_free_bytes
+        self._budget.end_restore(did_fit=False)
         self._clear()
         self._receiver.too_large(free_bytes)
 
@@ -189,7 +181,8 @@ class SnapshotInstall:
                 if self.restored != before:
                     break
         except StopIteration:
-            self.phase, self._refused_at_bytes = InstallState.STOPPING, 0
+            self.phase = InstallState.STOPPING
+            self._budget.end_restore(did_fit=True)
             self._receiver.hold()
             self._compacting.is_stopped = True
             self._storage.stop_compaction(self._on_stopped)

@@ -13,6 +13,7 @@ from typing import ClassVar, Protocol
 
 import attrs
 
+from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.identity import Identity
 from folkmoot.core.snapshot_files import ArchiveTable
@@ -101,8 +102,8 @@ class StorePort(Protocol):
         """Pin the snapshot."""
         ...
 
-    def spare_bytes(self) -> int:
-        """Bytes that are free on the disk beyond what the log may need; negative: it lacks some."""
+    def space(self) -> DiskSpace:
+        """Measure the free disk space."""
         ...
 
 
@@ -140,7 +141,7 @@ class Roll:
 
     def run(self, store: StorePort) -> bool:
         """Do it."""
-        has_room = store.spare_bytes() >= 0
+        has_room = store.space().has_log_room
         if has_room:
             store.roll()
         return has_room
@@ -254,13 +255,7 @@ class BeginReceiving:
 
 def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
     """Say why so much more of a snapshot is not taken: its installation begins a new segment."""
-    spare = store.spare_bytes()
-    if size_bytes <= spare:
-        return None
-    return StorageFull(
-        f"{store.incoming.missing_bytes} bytes are missing of it, and {max(spare, 0)} are free "
-        "here beside what the log needs"
-    )
+    return store.space().snapshot_refusal(size_bytes, store.incoming.missing_bytes)
 
 
 @attrs.frozen

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
@@ -45,6 +46,7 @@ class Snapshots:
         compacting: CompactionPolicy,
         storage: SnapshotPort,
         config: StorageConfig,
+        memory: MemoryBudget,
         free_memory: Callable[[], int | None],
         post: Callable[[NodeId, bytes], None],
         tell: Callable[[TraceEvent], None],
@@ -57,7 +59,7 @@ class Snapshots:
         )
         self.receiver = SnapshotReceiver(raft, storage, self._send, tell)
         self.install = SnapshotInstall(
-            raft, self.receiver, compacting, storage, free_memory, config.memory_reserve_bytes
+            raft, self.receiver, compacting, storage, free_memory, memory
         )
         self._post = post
         self._tell = tell

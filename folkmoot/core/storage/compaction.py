@@ -36,6 +36,7 @@ import attrs
 import msgpack
 
 from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
+from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey
 from folkmoot.core.snapshot_files import SnapshotFileEntry
@@ -205,13 +206,12 @@ class Compaction:
 
     def _plan(self) -> set[int]:
         """Return the positions of the files that are rewritten."""
+        space = DiskSpace(self._config, self._files.free_bytes())
         return to_rewrite(
             self._old,
             self._config,
-            self._files.free_bytes(),
-            self.log_bytes + self._store.state_bytes,
+            space.rewrite_allowance(self._store.state_bytes, self.log_bytes),
             merges=bool(self._segments),
-            state_bytes=self._store.state_bytes,
             stale=self._store.stale_among(self._old),
             pinned=self._store.pinned_among(self._old),
         )

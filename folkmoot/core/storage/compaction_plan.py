@@ -18,8 +18,8 @@ from __future__ import annotations
 from collections.abc import Sequence, Set
 from typing import Protocol
 
+from folkmoot.core.budget.disk import RewriteAllowance
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.space_shortage import CLEAR_FACTOR
 
 LEAST_DEAD_SHARE = 0.05
 """While the disk is low, files with this much dead weight are rewritten, if no others are left."""
@@ -61,25 +61,20 @@ class Weighed(Protocol):
 def to_rewrite(
     files: Sequence[Weighed],
     config: StorageConfig,
-    free_bytes: int,
-    written_bytes: int,
+    allowance: RewriteAllowance,
     *,
     merges: bool,
-    state_bytes: int = 0,
     stale: Set[int] = frozenset(),
     pinned: Set[int] = frozenset(),
 ) -> set[int]:
     """Return the positions of the files to be rewritten, as far as there is room for them.
 
-    `free_bytes` are free on the disk, of which `written_bytes` are needed for what else the
-    compaction writes. As others use the disk as well, only half of the rest is taken, or what one
-    file needs. `merges`: also runs of small neighbours, which are to become one file. The files at
+    `merges`: also runs of small neighbours, which are to become one file. The files at
     `stale` lack the current key, and are rewritten however much of them lives. Those at `pinned`
     stay on the disk until a reader is done, so on a low disk a copy of them would only take room.
     """
-    room_bytes = max(0, free_bytes - config.log_room_bytes - written_bytes)
-    margin_bytes = (CLEAR_FACTOR - 1) * config.reserve_bytes
-    lacking_bytes = config.reserve_beside(state_bytes) + margin_bytes - free_bytes
+    single_bytes, total_bytes = allowance.single_bytes, allowance.total_bytes
+    lacking_bytes = allowance.deficit_bytes
     spared = pinned if lacking_bytes > 0 else frozenset()
     chosen: set[int] = set()
     too_large: list[int] = []
@@ -89,7 +84,7 @@ def to_rewrite(
         if at in spared or not (_pays(one, config, is_disk_low=lacking_bytes > 0) or at in stale):
             continue
         copy_bytes = one.copy_bytes
-        if copy_bytes > (room_bytes // 2 - copied_bytes if copied_bytes else room_bytes):
+        if copy_bytes > (total_bytes - copied_bytes if copied_bytes else single_bytes):
             too_large.append(at)
             continue
         chosen.add(at)
@@ -98,9 +93,9 @@ def to_rewrite(
     if too_large and not chosen and not merges:
         # None is sure to fit, so try the emptiest. Not together with the log: that must not fail.
         one = files[too_large[0]]
-        return {too_large[0]} if one.size_bytes * _live_share(one) <= room_bytes else chosen
+        return {too_large[0]} if one.size_bytes * _live_share(one) <= single_bytes else chosen
     more = _with_small_runs(files, config, chosen) if merges and not spared else chosen
-    return more if sum(files[at].copy_bytes for at in more) <= room_bytes // 2 else chosen
+    return more if sum(files[at].copy_bytes for at in more) <= total_bytes else chosen
 
 
 def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:

@@ -36,6 +36,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.batch import Batch
+from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.fault_record import Fault
@@ -83,7 +84,7 @@ class LogStore:
         self._trimmed: list[Segment] = []
         self.snapshot = SnapshotStore(files, opened.manifest)
         self.incoming = Incoming(files, self.compaction.index)
-        if self.spare_bytes() < 0:  # else the log may fail for want of room at every start
+        if not self.space().has_log_room:  # or the log may run out of space at every start
             self.incoming.discard()
         self._guard = FailStop()
         self._written_number = 0
@@ -298,20 +299,11 @@ class LogStore:
         well. Safe in any thread.
         """
         snapshot = self.snapshot
-        free_bytes, config = self.free_bytes(), self._config
+        allowance = self.space().rewrite_allowance(snapshot.state_bytes)
         files = snapshot.items_files
         stale, pinned = snapshot.stale_among(files), snapshot.pinned_among(files)
         return snapshot.is_loaded and bool(
-            to_rewrite(
-                files,
-                config,
-                free_bytes,
-                snapshot.state_bytes,
-                merges=False,
-                state_bytes=snapshot.state_bytes,
-                stale=stale,
-                pinned=pinned,
-            )
+            to_rewrite(files, self._config, allowance, merges=False, stale=stale, pinned=pinned)
         )
 
     def state_bytes(self) -> int:
@@ -401,11 +393,9 @@ class LogStore:
         """Return how many bytes are free on the disk. Safe in any thread."""
         return self._files.free_bytes()
 
-    def spare_bytes(self) -> int:
-        """Return how many of those the log does not need: a write of its own that fails stops the
-        server. Negative where it lacks some. Safe in any thread.
-        """
-        return self.free_bytes() - self._config.log_room_bytes
+    def space(self) -> DiskSpace:
+        """Measure the free disk space. Safe in any thread."""
+        return DiskSpace(self._config, self.free_bytes())
 
     def status(self) -> dict[str, Any]:
         """Return what an operator wants to know, as plain data."""

@@ -99,7 +99,7 @@ def test_beyond_the_limit_for_all_who_has_not_read_for_the_longest_is_sent_away(
     if is_memory_low:
         memory = world[1].replica.reserves.memory
         memory.reserve_bytes = 8 << 20
-        memory.looked(7 << 20)
+        memory.observe(7 << 20)
     clients = [Client(world) for _ in range(4)]
     for client in clients:
         client.link.is_full, client.link.unsent_bytes = True, 300_000

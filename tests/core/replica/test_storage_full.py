@@ -10,17 +10,15 @@ import attrs
 import pytest
 
 from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
+from folkmoot.core.budget.disk import DiskBudget, NoRoomToCompact
+from folkmoot.core.budget.memory import MemoryBudget
+from folkmoot.core.budget.reserve import MEASURE_BYTES_MAX
 from folkmoot.core.client_frames import FrameType, decode_operations, encode_commands
+from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.replica.member_frames import decode_shortage, encode_shortage
-from folkmoot.core.replica.storage_full import (
-    HEARD_FOR_S,
-    LOOK_BYTES,
-    LOOK_S,
-    NoRoomToCompact,
-    Reserves,
-    sift,
-)
+from folkmoot.core.replica.space_monitor import ANNOUNCEMENT_TTL_S, MEASURE_S, SpaceMonitor
+from folkmoot.core.replica.storage_full import sift
 from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
@@ -32,8 +30,17 @@ SHORT = Shortage(LEADER, 900, 1000)
 SHORT_OF_MEMORY = Shortage(LEADER, 900, 1000, Supply.MEMORY)
 
 
-def room(reserve_bytes: int = 1000, memory_reserve_bytes: int = 0) -> Reserves:
-    return Reserves(LEADER, reserve_bytes, memory_reserve_bytes)
+def room(reserve_bytes: int = 1000, memory_reserve_bytes: int = 0) -> SpaceMonitor:
+    config = StorageConfig()
+    object.__setattr__(config, "reserve_bytes", reserve_bytes)  # round numbers below the minimum
+    object.__setattr__(config, "segment_bytes", 0)
+    return SpaceMonitor(DiskBudget(LEADER, config), MemoryBudget(LEADER, memory_reserve_bytes))
+
+
+def measure(monitor, disk_bytes, now, memory_bytes=None, coming=0):
+    events = monitor.disk.observe(disk_bytes) + monitor.memory.observe(memory_bytes, coming)
+    monitor.measured(now)
+    return events
 
 
 # here
@@ -45,7 +52,7 @@ def test_it_is_low_below_the_reserve_and_until_it_has_a_quarter_more(supply: Sup
     states = []
     for free_bytes in (5000, 1000, 999, 1000, 1249, 1250, 1000, 0):
         found = (free_bytes, 5000) if supply is Supply.DISK else (5000, free_bytes)
-        changed = here.looked(found[0], 0.0, found[1])
+        changed = measure(here, found[0], 0.0, found[1])
         states.append((here.shortage is not None, bool(changed)))
     assert states == [
         (False, False),
@@ -62,76 +69,77 @@ def test_it_is_low_below_the_reserve_and_until_it_has_a_quarter_more(supply: Sup
 
 def test_while_both_are_low_the_disk_is_told_and_either_keeps_commands_out() -> None:
     here = room(1000, 1000)
-    assert len(here.looked(900, 0.0, 900)) == 2
+    assert len(measure(here, 900, 0.0, 900)) == 2
     assert here.shortage == SHORT
-    here.looked(5000, 1.0, 900)
+    measure(here, 5000, 1.0, 900)
     assert here.shortage == SHORT_OF_MEMORY
-    assert here.deadline() == 1.0 + LOOK_S
-    here.must_tell(1)
-    here.looked(5000, 2.0, 5000)
+    assert here.deadline() == 1.0 + MEASURE_S
+    here.take_announcement(1)
+    measure(here, 5000, 2.0, 5000)
     assert here.shortage is None
-    assert here.must_tell(1), "there is room again"
+    assert here.take_announcement(1), "there is room again"
 
 
 def test_a_reserve_that_has_grown_takes_no_more_to_end_a_shortage() -> None:
     disk = room(1000).disk
-    disk.reserve_bytes = 9000
-    assert [bool(disk.looked(free)) for free in (8999, 9249, 9250)] == [True, False, True]
+    changes = [bool(disk.observe(free, state_bytes=8250)) for free in (8999, 9249, 9250)]
+    assert disk.reserve_bytes == 9000
+    assert changes == [True, False, True]
 
 
 def test_without_a_reserve_nothing_is_low() -> None:
     here = room(0)
-    assert here.looked(0, 0.0, 0) == []
+    assert measure(here, 0, 0.0, 0) == []
     assert here.shortage is None
 
 
 def test_memory_of_which_the_system_does_not_say_is_not_low() -> None:
     here = room(1000, 1000)
-    assert here.looked(5000, 0.0, None) == []
+    assert measure(here, 5000, 0.0, None) == []
     assert here.status()["memory_free_bytes"] is None
 
 
 def test_the_disk_is_looked_at_once_a_second_and_after_so_many_bytes() -> None:
     here = room(1 << 30)
-    assert here.wants_look(0.0), "nobody knows yet"
-    here.looked(5000, 0.0)
-    assert not here.wants_look(LOOK_S - 0.01)
-    assert here.wants_look(LOOK_S)
-    here.wrote(LOOK_BYTES - 1, 0)
-    assert not here.wants_look(0.5)
+    assert here.is_due(0.0), "nobody knows yet"
+    measure(here, 5000, 0.0)
+    assert not here.is_due(MEASURE_S - 0.01)
+    assert here.is_due(MEASURE_S)
+    here.wrote(MEASURE_BYTES_MAX - 1, 0)
+    assert not here.is_due(0.5)
     here.wrote(1, 0)
-    assert here.wants_look(0.5)
-    here.looked(5000, 0.5)
-    assert not here.wants_look(0.5)
+    assert here.is_due(0.5)
+    measure(here, 5000, 0.5)
+    assert not here.is_due(0.5)
 
 
 @pytest.mark.parametrize("reserves", [(8000, 0), (0, 8000), (1 << 30, 8000)])
 def test_a_small_reserve_is_not_written_away_between_two_looks(reserves: tuple[int, int]) -> None:
     here = room(*reserves)
-    here.looked(9000, 0.0)
+    measure(here, 9000, 0.0)
     here.wrote(999, 0)
-    assert not here.wants_look(0.0)
+    assert not here.is_due(0.0)
     here.wrote(1, 0)
-    assert here.wants_look(0.0)
+    assert here.is_due(0.0)
 
 
 def test_only_a_disk_that_is_low_is_watched_while_nothing_happens() -> None:
     here = room()
-    here.looked(5000, 3.0)
+    measure(here, 5000, 3.0)
     assert here.deadline() == math.inf
-    here.looked(10, 3.0)
-    assert here.deadline() == 3.0 + LOOK_S
+    measure(here, 10, 3.0)
+    assert here.deadline() == 3.0 + MEASURE_S
 
 
 def test_a_change_says_what_it_is_in_words_for_the_log() -> None:
     here = room(1000, 500)
-    assert [str(change) for change in here.looked(10, 0.0, 20)] == [
+    assert [str(change) for change in measure(here, 10, 0.0, 20)] == [
         "the disk is low: 10 bytes are free, the reserve is 1000; "
         "commands are refused while this server leads",
         "the memory is low: 20 bytes are free, the reserve is 500; "
         "commands are refused while this server leads",
     ]
-    assert [str(change) for change in here.looked(2000, 1.0, 20)] == [
+    assert [str(change) for change in measure(here, 2000, 1.0, 20)] == [
         "the disk has room again: 2000 bytes are free, the reserve is 1000"
     ]
 
@@ -141,32 +149,32 @@ def test_a_change_says_what_it_is_in_words_for_the_log() -> None:
 
 def test_a_leader_that_has_room_says_nothing() -> None:
     here = room()
-    here.looked(5000, 0.0)
+    measure(here, 5000, 0.0)
     here.peer_up()
-    assert not here.must_tell(1)
+    assert not here.take_announcement(1)
 
 
 def test_a_leader_tells_of_a_change_and_repeats_while_it_is_low() -> None:
     here = room()
-    here.looked(10, 0.0)
-    assert here.must_tell(1)
-    assert not here.must_tell(1), "not in every turn"
-    here.looked(10, 1.0)
-    assert here.must_tell(1), "a frame may have been lost"
-    here.looked(5000, 2.0)
-    assert here.must_tell(1), "there is room again"
-    here.looked(5000, 3.0)
-    assert not here.must_tell(1)
+    measure(here, 10, 0.0)
+    assert here.take_announcement(1)
+    assert not here.take_announcement(1), "not in every turn"
+    measure(here, 10, 1.0)
+    assert here.take_announcement(1), "a frame may have been lost"
+    measure(here, 5000, 2.0)
+    assert here.take_announcement(1), "there is room again"
+    measure(here, 5000, 3.0)
+    assert not here.take_announcement(1)
 
 
 def test_a_new_leader_and_a_member_that_comes_up_are_reasons_to_tell() -> None:
     here = room()
-    here.looked(10, 0.0)
-    here.must_tell(1)
-    assert here.must_tell(2)
-    assert not here.must_tell(2)
+    measure(here, 10, 0.0)
+    here.take_announcement(1)
+    assert here.take_announcement(2)
+    assert not here.take_announcement(2)
     here.peer_up()
-    assert here.must_tell(2)
+    assert here.take_announcement(2)
 
 
 def test_a_follower_knows_what_its_leader_says() -> None:
@@ -181,12 +189,12 @@ def test_what_a_leader_said_lapses_so_that_a_lost_all_clear_keeps_nobody_out() -
     there = room()
     there.heard(3, SHORT, 10.0)
     there.heard(3, SHORT, 11.0)
-    assert there.of_leader(LEADER, 3, 11.0 + HEARD_FOR_S - 0.01) == SHORT
-    assert there.of_leader(LEADER, 3, 11.0 + HEARD_FOR_S) is None
+    assert there.of_leader(LEADER, 3, 11.0 + ANNOUNCEMENT_TTL_S - 0.01) == SHORT
+    assert there.of_leader(LEADER, 3, 11.0 + ANNOUNCEMENT_TTL_S) is None
 
 
 def test_a_leader_repeats_itself_often_enough_to_be_heard_through_losses() -> None:
-    assert HEARD_FOR_S >= 4 * LOOK_S
+    assert ANNOUNCEMENT_TTL_S >= 4 * MEASURE_S
 
 
 def test_what_an_earlier_leader_said_does_not_hold_for_the_next() -> None:
@@ -305,7 +313,7 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     client.send(client.commands([["m", "map", 1, {}], "set", ["a", b"1"]]))
     world.until(lambda: client.answered == 1)
     leader.desk.free_bytes = lambda: 100  # the others have not heard of it
-    leader.replica.reserves._look_at = 0.0
+    leader.replica.reserves._measure_at = 0.0
     leader.replica.timer.look()
     resource = client.answers[1][0]
     client.send(client.commands([resource, "set", ["b", b"2"]], [resource, "delete", ["a"]]))
@@ -334,7 +342,7 @@ def test_large_commands_that_free_do_not_use_up_the_reserve(
     world.until(lambda: client.answered == 2)
     leader.desk.free_bytes = lambda: disk
     leader.replica.free_memory = lambda: memory
-    world.run(2 * LOOK_S)
+    world.run(2 * MEASURE_S)
     resource = client.answers[1][0]
     client.send(client.commands(*([resource, "delete", [key]] for key in keys)))
     world.until(lambda: client.answered == 4)
@@ -351,7 +359,7 @@ def test_a_disk_without_room_for_a_compaction_is_told_once_in_each_shortage() ->
     low, plenty = 1 << 19, 1 << 30
     for free_bytes, warnings in ((low, 0), (10, 1), (low, 1), (10, 1), (plenty, 1), (0, 2)):
         member.desk.free_bytes = partial(int, free_bytes)
-        world.run(3 * LOOK_S)
+        world.run(3 * MEASURE_S)
         assert len(member.events(NoRoomToCompact)) == warnings
     text = str(member.events(NoRoomToCompact)[-1])
     assert text.startswith(f"0 bytes are free on the disk, and a compaction needs {needed}")
@@ -362,7 +370,7 @@ def test_a_disk_is_low_sooner_beside_large_records() -> None:
     world.start()
     member = world.elect()
     member.files.capacity_bytes = 1 << 20
-    world.run(2 * LOOK_S)
+    world.run(2 * MEASURE_S)
     assert member.replica.storage_tasks.shortage(world.now) is None
     member.desk.state_bytes = lambda: 1 << 20
     world.until(lambda: member.replica.storage_tasks.shortage(world.now))
@@ -370,10 +378,10 @@ def test_a_disk_is_low_sooner_beside_large_records() -> None:
 
 def test_entries_that_are_still_to_be_applied_count_as_if_each_made_a_lock() -> None:
     """Small commands passed in thousands before the memory that they took was seen."""
-    found = Reserves(LEADER, 0, 10 << 20)
-    found.looked(1 << 40, 0.0, 20 << 20, coming=100)
+    found = room(0, 10 << 20)
+    measure(found, 1 << 40, 0.0, 20 << 20, coming=100)
     assert found.shortage is None
-    found.looked(1 << 40, 0.0, 20 << 20, coming=10_000)
+    measure(found, 1 << 40, 0.0, 20 << 20, coming=10_000)
     assert found.shortage is not None
     found.wrote(10, 1000)
-    assert found.wants_look(0.0)
+    assert found.is_due(0.0)

@@ -191,7 +191,7 @@ def test_room_for_what_clients_leave_unacknowledged_is_taken() -> None:
     before = replica.multiplexer.sessions.kept.size_bytes
     for kept_bytes, free_bytes in ((0, 1000), (300, 400), (600, 0)):
         replica.multiplexer.sessions.kept.size_bytes = before + kept_bytes
-        replica.storage_tasks._look_at_reserves(world.now)
+        replica.storage_tasks._measure(world.now)
         assert replica.reserves.disk.free_bytes == free_bytes - 2 * before
 
 

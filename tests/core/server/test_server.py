@@ -42,7 +42,7 @@ async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn()
         while replica.timer.look_at <= NOW:
             await answer(server)
         await answer(server, lambda: replica.reserves.wrote(1 << 40, 0))
-        assert not replica.reserves.wants_look(NOW)
+        assert not replica.reserves.is_due(NOW)
         await server.stop()
 
 

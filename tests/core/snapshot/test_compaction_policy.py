@@ -10,6 +10,7 @@ from unittest import mock
 import attrs
 import pytest
 
+from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, TRIM_S, CompactionPolicy
@@ -100,9 +101,13 @@ class Bench:
     config: StorageConfig = CONFIG
 
     def __attrs_post_init__(self) -> None:
-        self.policy = CompactionPolicy(self.config, self.raft, self.log.mux, self.storage)
+        self.budget = DiskBudget(1, self.config)
+        self.policy = CompactionPolicy(
+            self.config, self.raft, self.log.mux, self.storage, self.budget
+        )
         self.client: Client = self.log.client()
 
+    budget: DiskBudget = attrs.field(init=False)
     policy: CompactionPolicy = attrs.field(init=False)
     client: Client = attrs.field(init=False)
 
@@ -123,8 +128,14 @@ class Bench:
             self.policy.look()
         if self.policy.is_slicing:
             self.policy.slice()
-        low = None if low_bytes is None else Shortage(1, low_bytes, 0)
-        self.policy.tick(now, low=low, sending=sending)
+        self.budget.shortage = None if low_bytes is None else Shortage(1, low_bytes, 0)
+        self.policy.tick(now, sending=sending)
+
+    def reserve(self, usable_bytes: int) -> int:
+        """Measure a disk with this much usable space, and return the effective reserve."""
+        self.storage.free_bytes = lambda: usable_bytes + 2 * self.log.mux.sessions.kept.size_bytes
+        self.policy.measure_disk()
+        return self.budget.reserve_bytes
 
     def freeze(self) -> Frozen:
         """Bring it to a boundary with enough applied, and to hand over."""
@@ -389,7 +400,8 @@ def test_what_is_kept_for_whom(
 
 def test_on_a_disk_whose_reserve_is_spent_log_is_kept_only_for_who_answers() -> None:
     bench = compacted()
-    bench.policy.tick(10.0, low=Shortage(1, 1000, 9000, is_spent=True), sending=None)
+    bench.budget.shortage = Shortage(1, 1000, 9000, is_spent=True)
+    bench.policy.tick(10.0, sending=None)
     assert bench.storage.asked[0] == (0, 250, None)
 
 
@@ -474,15 +486,15 @@ def test_the_reserve_has_room_for_the_records_that_a_compaction_writes_anew() ->
     bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
     policy = bench.policy
     bench.storage.state_bytes = lambda: 10_000
-    assert policy.keep_room(10**6) == 40_000, "the reserve itself has room for these"
+    assert bench.reserve(10**6) == 40_000, "the reserve itself has room for these"
     bench.storage.state_bytes = lambda: 100_000
-    assert policy.keep_room(10**6) == 130_000
+    assert bench.reserve(10**6) == 130_000
     bench.freeze()
     bench.storage.then(100_000)
     bench.apply(5000)
-    policy.keep_room(140_001)
+    bench.reserve(140_001)
     assert not policy.is_due
-    policy.keep_room(140_000)
+    bench.reserve(140_000)
     assert policy.is_due, "later on the records may have grown by more than there is room for"
     assert CONFIG.reserve_beside(100_000) == 0
 
@@ -493,17 +505,17 @@ def test_what_comes_during_a_compaction_does_not_take_its_room_nor_that_of_the_n
     policy = bench.policy
     bench.storage.state_bytes = lambda: 100_000
     bench.apply(120)  # with the freeze's 5000, as much as is ordinary
-    assert policy.keep_room(305_000) == 130_000
+    assert bench.reserve(305_000) == 130_000
     bench.freeze()
-    assert policy.keep_room(300_000 - 60_000) == 70_000, "what it has written it needs no more"
+    assert bench.reserve(300_000 - 60_000) == 70_000, "what it has written it needs no more"
     bench.apply(50_000)
-    assert policy.keep_room(300_000 - 60_000 - 50_000) == 120_000
+    assert bench.reserve(300_000 - 60_000 - 50_000) == 120_000
     bench.storage.then(None)
-    assert policy.keep_room(250_000) == 180_000
-    policy.tick(20.0, low=None, sending=None)
-    policy.tick(20.0 + RETRY_S, low=None, sending=None)
+    assert bench.reserve(250_000) == 180_000
+    policy.tick(20.0, sending=None)
+    policy.tick(20.0 + RETRY_S, sending=None)
     bench.storage.then(100_000)
-    assert policy.keep_room(250_000) == 180_000 - 5120
+    assert bench.reserve(250_000) == 180_000 - 5120
 
 
 def test_events_that_were_read_since_become_room() -> None:
@@ -517,12 +529,12 @@ def test_events_that_were_read_since_become_room() -> None:
         bench.turn(11.0, low_bytes=20_000)
     bench.storage.state_bytes = lambda: 100_000
     bench.storage.then(100_000)
-    assert bench.policy.keep_room(10**6) == 40_000
+    assert bench.reserve(10**6) == 40_000
     bench.apply(10)
     bench.turn(11.0 + ROOM_S, low_bytes=20_000)
     assert not bench.policy.is_due
     kept.size_bytes -= 100_000
-    assert bench.policy.keep_room(10**6) == 130_000, "their weight may have hidden records"
+    assert bench.reserve(10**6) == 130_000, "their weight may have hidden records"
     bench.turn(11.0 + 2 * ROOM_S, low_bytes=20_000)
     assert bench.policy.is_due
 

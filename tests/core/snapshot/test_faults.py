@@ -259,10 +259,10 @@ def test_a_transfer_pauses_before_it_takes_the_room_of_the_log() -> None:
     halfway(world)
     store = follower.desk.store
     follower.files.capacity_bytes = 1 << 30
-    follower.files.capacity_bytes -= store.spare_bytes() - 1000
+    follower.files.capacity_bytes -= store.space().spare_bytes - 1000
     world.run(15)
     assert follower.events(SnapshotDelayed)
-    assert store.spare_bytes() >= 0
+    assert store.space().spare_bytes >= 0
     assert store.incoming.received_bytes
 
 
@@ -308,7 +308,7 @@ def test_a_snapshot_that_does_not_fit_into_memory_is_given_up() -> None:
     world.start()
     follower = world[3]
     install = follower.replica.snapshots.install
-    follower.replica.free_memory = lambda: 499 if install._least_free_bytes else 5000
+    follower.replica.free_memory = lambda: 499 if install._budget.restore_floor_bytes else 5000
     world.run(25)
     assert [one.retry_in_s for one in follower.events(SnapshotTooLarge)][:1] == [10]
     assert "more memory" in str(follower.events(SnapshotTooLarge)[0])
@@ -328,7 +328,7 @@ def test_the_pause_after_that_ends_only_for_a_smaller_one(is_smaller: bool) -> N
     world.start()
     leader, follower = world.elect(), world[3]
     install = follower.replica.snapshots.install
-    follower.replica.free_memory = lambda: 499 if install._least_free_bytes else 5000
+    follower.replica.free_memory = lambda: 499 if install._budget.restore_floor_bytes else 5000
     world.until(lambda: len(follower.events(SnapshotTooLarge)) == 3, seconds=60)
     follower.replica.free_memory = lambda: 5000
     world.open()
@@ -608,7 +608,7 @@ def test_neither_a_backup_nor_a_transfer_takes_the_room_of_the_log(lacking_bytes
     def leave(node_id: int, spare_bytes: int) -> Any:
         store, files = world[node_id].desk.store, world[node_id].files
         files.capacity_bytes = 1 << 30
-        files.capacity_bytes -= store.spare_bytes() - spare_bytes + lacking_bytes
+        files.capacity_bytes -= store.space().spare_bytes - spare_bytes + lacking_bytes
         return store
 
     BeginReceiving(archive.encoded).run(world[3].desk.store)  # the table takes room, too

@@ -9,6 +9,7 @@ from unittest import mock
 import attrs
 import pytest
 
+from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.space_shortage import CLEAR_FACTOR
 from folkmoot.core.storage.compaction_plan import LEAST_DEAD_SHARE, to_rewrite
@@ -48,12 +49,16 @@ class Disk:
 
     def compact(self) -> bool:
         """Copy first, then remove; returns whether there was anything to do."""
-        plan = to_rewrite(self.files, CONFIG, self.free_bytes, 0, merges=False)
+        plan = to_rewrite(self.files, CONFIG, allowance(self.free_bytes), merges=False)
         copies = [File(self.files[at].live_bytes, self.files[at].live_bytes) for at in plan]
         copied_bytes = sum(one.size_bytes for one in copies)
         self.least_free_bytes = min(self.least_free_bytes, self.free_bytes - copied_bytes)
         self.files = [one for at, one in enumerate(self.files) if at not in plan] + copies
         return bool(plan)
+
+
+def allowance(free_bytes, log_bytes=0):
+    return DiskSpace(CONFIG, free_bytes).rewrite_allowance(log_bytes=log_bytes)
 
 
 def filled(size_bytes: int, dead_shares: Sequence[float]) -> Disk:
@@ -64,7 +69,7 @@ def filled(size_bytes: int, dead_shares: Sequence[float]) -> Disk:
 
 
 def plan(files: Sequence[File], free_bytes: int = 1 << 50, *, merges: bool = False) -> set[int]:
-    return to_rewrite(files, CONFIG, free_bytes, 0, merges=merges)
+    return to_rewrite(files, CONFIG, allowance(free_bytes), merges=merges)
 
 
 @pytest.mark.parametrize("dead_share", [0.25, 0.5, 0.75])
@@ -131,10 +136,10 @@ def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed(size_
     """Reproduces a disk that stayed full of deleted documents, each set with 49 small keys."""
     one, ones = ItemsFile(mock.Mock(end=size_bytes)), array("Q", [1])
     one.add(ItemsBlock(ones, [0], ones, ones, [bytes(size_bytes)], {0: b"\1" * 50}))
-    assert not to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False)
+    assert not to_rewrite([one], CONFIG, allowance(CONFIG.reserve_bytes), merges=False)
     one.supersede(1, 0)
-    assert to_rewrite([one], CONFIG, CONFIG.reserve_bytes, 0, merges=False) == {0}
-    assert not to_rewrite([one], CONFIG, 1 << 40, 0, merges=False), "not worth it with room"
+    assert to_rewrite([one], CONFIG, allowance(CONFIG.reserve_bytes), merges=False) == {0}
+    assert not to_rewrite([one], CONFIG, allowance(1 << 40), merges=False), "not worth it with room"
     for ordinal in range(1, 50):
         assert one.doubtful_bytes == one.live_bytes
         one.supersede(1, ordinal)
@@ -149,7 +154,7 @@ def test_a_plan_fits_where_the_one_item_that_lives_is_the_large_one() -> None:
         for ordinal in range(1, 20):
             one.supersede(1, ordinal)
     free_bytes = CONFIG.log_room_bytes + (20 << 20)
-    assert len(to_rewrite(files, CONFIG, free_bytes, 0, merges=False)) == 10
+    assert len(to_rewrite(files, CONFIG, allowance(free_bytes), merges=False)) == 10
 
 
 def test_where_no_file_is_sure_to_fit_the_emptiest_is_tried() -> None:
@@ -160,17 +165,23 @@ def test_where_no_file_is_sure_to_fit_the_emptiest_is_tried() -> None:
         for ordinal in range(living, 20):
             one.supersede(1, ordinal)
     free_bytes = CONFIG.log_room_bytes + 500_000
-    assert to_rewrite(files, CONFIG, free_bytes, 0, merges=False) == {1}
-    assert not to_rewrite(files, CONFIG, free_bytes, 0, merges=True), "the log must not wait"
-    assert not to_rewrite(files, CONFIG, free_bytes, 490_000, merges=False), "it cannot fit"
+    assert to_rewrite(files, CONFIG, allowance(free_bytes), merges=False) == {1}
+    assert not to_rewrite(files, CONFIG, allowance(free_bytes), merges=True), (
+        "the log must not wait"
+    )
+    assert not to_rewrite(files, CONFIG, allowance(free_bytes, 490_000), merges=False), (
+        "it cannot fit"
+    )
 
 
 def test_on_a_low_disk_files_that_are_being_read_are_left() -> None:
     """Reproduces a server that stopped: during a backup, each rewrite only used up room."""
     files, low_bytes = [File(100_000)] * 5, CONFIG.reserve_bytes
     for merges in (False, True):
-        assert to_rewrite(files, CONFIG, low_bytes, 0, merges=merges, pinned={0, 1, 2, 3}) == {4}
-    assert len(to_rewrite(files, CONFIG, 1 << 40, 0, merges=False, pinned={0, 1})) == 5
+        assert to_rewrite(
+            files, CONFIG, allowance(low_bytes), merges=merges, pinned={0, 1, 2, 3}
+        ) == {4}
+    assert len(to_rewrite(files, CONFIG, allowance(1 << 40), merges=False, pinned={0, 1})) == 5
 
 
 def test_a_copy_needs_room_for_what_stands_around_small_entries() -> None:

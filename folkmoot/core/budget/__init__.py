@@ -1,0 +1,23 @@
+"""Budgets: every decision about free disk space and free memory.
+
+A server stops if it cannot write its log or runs out of memory. Other packages measure what is
+free and act on the answers given here; they never calculate with the measurements.
+
+Main types:
+
+    disk.DiskBudget       one per server, owned by its loop: the reserve, the rate of log growth,
+                          and how much log to retain
+    disk.DiskSpace        one immutable measurement, which a worker thread takes before it writes
+    memory.MemoryBudget   one per server: the reserve, and limits for buffers and snapshot restores
+    reserve.Reserve       the thresholds that both budgets share
+    host                  functions for commands and views, which have no running server
+
+Invariants:
+
+- Disk space goes first to the log, then to compaction and an incoming snapshot, then to new writes,
+  and last to log retained for followers.
+- Other programs share the disk, so no grant is permanent: each measurement replaces the last.
+- No other module does arithmetic on free space (tests/core/budget/test_single_owner.py).
+
+The package is pure. It may import only the shared modules of `folkmoot.core`.
+"""

@@ -1,0 +1,69 @@
+"""An estimate of the disk space that the next compaction still needs.
+
+Pure: no I/O, no clock, no randomness.
+
+A compaction rewrites all records and copies the live part of the log before it can remove anything.
+If that does not fit, the log only grows and deleting does not help.
+
+    needed = records + uncompacted log - what the running compaction has written
+
+The configured reserve covers a normal amount of log, so that is left out. So are unacknowledged
+answers and events: they change without any log, and `DiskBudget` counts their current size.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.config import StorageConfig
+
+
+class CompactionEstimate:
+    """Tracks the size of a server's next compaction.
+
+    - `_log_bytes` were applied after the installed snapshot; `_frozen_bytes` of them are frozen.
+    """
+
+    def __init__(self, config: StorageConfig) -> None:
+        self._config = config
+        self.reset(0)
+
+    def reset(self, unacked_bytes: int) -> None:
+        """Start from a restored snapshot that holds this much unacknowledged data."""
+        self._log_bytes = self._frozen_bytes = 0
+        self._saved_unacked_bytes = self._frozen_unacked_bytes = unacked_bytes
+        self._idle_bytes = 0
+        """Free space when no compaction was running, less the log applied since."""
+
+    def applied(self, size_bytes: int) -> None:
+        """Count applied log."""
+        self._log_bytes += size_bytes
+        self._idle_bytes -= size_bytes
+
+    def frozen(self, unacked_bytes: int) -> None:
+        """Note that the state was frozen with this much unacknowledged data."""
+        self._frozen_bytes, self._frozen_unacked_bytes = self._log_bytes, unacked_bytes
+
+    def compacted(self) -> None:
+        """Note that the frozen state is now the installed snapshot."""
+        self._log_bytes -= self._frozen_bytes
+        self._frozen_bytes, self._saved_unacked_bytes = 0, self._frozen_unacked_bytes
+
+    def needed_bytes(
+        self, free_bytes: int, state_bytes: int, unacked_bytes: int, *, is_running: bool
+    ) -> int:
+        """Return what the running or next compaction has yet to write.
+
+        Unacknowledged data is weighed as memory, which exceeds its size in a file. So no more of it
+        is subtracted here than the budget currently counts.
+        """
+        config = self._config
+        if not is_running:
+            self._idle_bytes = free_bytes
+        written_bytes = max(self._idle_bytes - free_bytes, 0)
+        normal_bytes = config.compaction_log_bytes + config.segment_bytes
+        needed_bytes = max(state_bytes - min(self._saved_unacked_bytes, unacked_bytes), 0)
+        needed_bytes += max(self._log_bytes - normal_bytes, 0)
+        return max(needed_bytes - written_bytes, 0)
+
+    def was_acknowledged(self, unacked_bytes: int) -> bool:
+        """Return whether clients have since acknowledged a segment's worth of the snapshot."""
+        return self._saved_unacked_bytes - unacked_bytes >= self._config.segment_bytes

@@ -1,0 +1,155 @@
+"""The disk budget: who may use how much of a server's free disk space.
+
+Pure: no I/O, no clock, no randomness.
+
+    free space            consequence
+    below the reserve     commands that add data are rejected; little log is retained
+    reserve spent         the remaining commands are throttled; no log is kept for offline members
+    below two segments    only the log may write: no compaction, no incoming snapshot
+
+The reserve is `storage.reserve_bytes`, and grows when the next compaction needs more.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import attrs
+
+from folkmoot.core.budget.compaction_estimate import CompactionEstimate
+from folkmoot.core.budget.reserve import Reserve, margin
+from folkmoot.core.config import StorageConfig
+from folkmoot.core.errors import StorageFull
+from folkmoot.core.space_shortage import Supply
+from folkmoot.core.trace import TraceEvent
+from folkmoot.core.types import NodeId
+
+_RETAINED_PART = 4
+"""A low disk retains log for followers up to its free space divided by this."""
+
+
+@attrs.frozen
+class NoRoomToCompact(TraceEvent):
+    """The disk is so low that deleting does not help any more."""
+
+    severity: ClassVar[str] = "warning"
+    free_bytes: int
+    needed_bytes: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.free_bytes} bytes are free on the disk, and a compaction needs "
+            f"{self.needed_bytes} to begin: deleting keys frees nothing now. Make room on the disk"
+        )
+
+
+@attrs.frozen
+class RewriteAllowance:
+    """The space in which one compaction may copy snapshot files."""
+
+    single_bytes: int
+    """The limit if it copies only one file."""
+    total_bytes: int
+    """The limit for several files. It is lower, because others write to the disk meanwhile."""
+    deficit_bytes: float
+    """What must be reclaimed for writes to resume; zero or less if the disk is not low."""
+
+
+@attrs.frozen
+class DiskSpace:
+    """What one measurement of the free space allows. Safe in any thread."""
+
+    _config: StorageConfig
+    _free_bytes: int
+
+    @property
+    def spare_bytes(self) -> int:
+        """Free space beyond what the log may need; negative if the log lacks some."""
+        return self._free_bytes - self._config.log_room_bytes
+
+    @property
+    def has_log_room(self) -> bool:
+        """Whether anything but the log may write. A failed log write stops the server."""
+        return self.spare_bytes >= 0
+
+    def check_compaction(self) -> None:
+        """Raise StorageFull if a running compaction must give way to the log."""
+        if not self.has_log_room:
+            needed = self._config.log_room_bytes
+            raise StorageFull(f"{self._free_bytes} bytes are free, the log may need {needed}")
+
+    def snapshot_refusal(self, size_bytes: int, missing_bytes: int) -> StorageFull | None:
+        """Return an error if `size_bytes` more of an incoming snapshot do not fit."""
+        if size_bytes <= self.spare_bytes:
+            return None
+        return StorageFull(
+            f"{missing_bytes} bytes are missing of it, and {max(self.spare_bytes, 0)} are free "
+            "here beside what the log needs"
+        )
+
+    def rewrite_allowance(self, state_bytes: int = 0, log_bytes: int = 0) -> RewriteAllowance:
+        """Return the allowance of a compaction that also writes a state file and copies log."""
+        config = self._config
+        room_bytes = max(self.spare_bytes - state_bytes - log_bytes, 0)
+        resume_bytes = config.reserve_beside(state_bytes) + margin(config.reserve_bytes)
+        return RewriteAllowance(room_bytes, room_bytes // 2, resume_bytes - self._free_bytes)
+
+
+class DiskBudget(Reserve):
+    """One server's disk budget, as of the last `observe`. Only the server's loop uses it."""
+
+    def __init__(self, node_id: NodeId, config: StorageConfig) -> None:
+        super().__init__(Supply.DISK, node_id, config.reserve_bytes)
+        self.compaction = CompactionEstimate(config)
+        self._config = config
+        self._headroom_bytes = 0
+        self._has_warned = False
+
+    def observe(
+        self,
+        free_bytes: int,
+        *,
+        state_bytes: int = 0,
+        unacked_bytes: int = 0,
+        is_compacting: bool = False,
+    ) -> list[TraceEvent]:
+        """Take a measurement, and return the events to log.
+
+        `state_bytes` is the size of the file that every compaction rewrites. `unacked_bytes` are
+        answers and events that clients have not acknowledged. They count twice: every snapshot
+        holds them, and the log may grow by as much before the next one.
+        """
+        usable_bytes = max(free_bytes - 2 * unacked_bytes, 0)
+        needed_bytes = self.compaction.needed_bytes(
+            usable_bytes, state_bytes, unacked_bytes, is_running=is_compacting
+        )
+        self.reserve_bytes = self._config.reserve_beside(needed_bytes)
+        self._headroom_bytes = usable_bytes - self.reserve_bytes
+        events = self._update(usable_bytes)
+        if self.shortage is None:
+            self._has_warned = False
+        elif not (self.can_compact or self._has_warned):
+            self._has_warned = True
+            events.append(NoRoomToCompact(usable_bytes, self._config.log_room_bytes))
+        return events
+
+    @property
+    def can_compact(self) -> bool:
+        """Whether there is space to seal the active segment and start a compaction."""
+        low = self.shortage
+        return low is None or DiskSpace(self._config, low.free_bytes).has_log_room
+
+    def must_compact_early(self, log_bytes: int) -> bool:
+        """Return whether this much uncompacted log threatens the space for compacting it."""
+        return 2 * log_bytes >= self._headroom_bytes
+
+    def log_retention(self) -> tuple[int, int]:
+        """Return the bytes of log to retain: always, and at most for a follower that needs it."""
+        config, low = self._config, self.shortage
+        least = config.log_keep_bytes
+        most = max(least, config.log_keep_bytes_max)
+        if low is not None:
+            # Some is still retained: a member that restarts may have no space for a snapshot.
+            most = min(most, low.free_bytes // _RETAINED_PART)
+            least = 0 if low.is_spent else min(least, most)
+        return least, most

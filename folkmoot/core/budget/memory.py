@@ -1,0 +1,76 @@
+"""The memory budget: the reserve, and limits for client buffers and snapshot restores.
+
+Pure: no I/O, no clock, no randomness. `core/server/free_memory.py` takes the measurements.
+
+A server that runs out of memory stops, and stops again at every start, because the same state needs
+the same memory.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.budget.reserve import Reserve
+from folkmoot.core.space_shortage import Supply
+from folkmoot.core.trace import TraceEvent
+from folkmoot.core.types import NodeId
+
+ENTRY_BYTES = 4 << 10
+"""Memory that applying an entry of any size may take: as much as a new lock."""
+_OUTPUT_PART = 8
+"""While memory is low, unsent output is limited to the reserve divided by this."""
+_INPUT_PART = 4
+"""Partly received frames are limited to the free memory divided by this."""
+
+
+class MemoryBudget(Reserve):
+    """One server's memory budget, as of the last `observe`."""
+
+    def __init__(self, node_id: NodeId, reserve_bytes: int) -> None:
+        super().__init__(Supply.MEMORY, node_id, reserve_bytes)
+        self.entry_bytes = ENTRY_BYTES if reserve_bytes else 0
+        """What each written entry counts towards the next measurement, in addition to its size."""
+        self.plenty_bytes = 2 * reserve_bytes
+        """With this much free, a cheap underestimate is a good enough measurement."""
+        self.restore_floor_bytes = 0
+        """The latest snapshot restore is abandoned below this much free memory; 0: never."""
+        self._failed_floor_bytes = 0
+        """The floor of the first restore that was abandoned since one succeeded."""
+
+    def observe(self, free_bytes: int | None, unapplied: int = 0) -> list[TraceEvent]:
+        """Take a measurement (None: unknown), and return the events to log.
+
+        `unapplied` entries are in the log, and have yet to take their memory.
+        """
+        if free_bytes is None:
+            return []
+        return self._update(max(free_bytes - ENTRY_BYTES * unapplied, 0))
+
+    def output_limit(self, bytes_max: int) -> int:
+        """Return how much unsent output all client links may hold, up to `bytes_max`."""
+        if self.shortage is None:
+            return bytes_max
+        return min(bytes_max, self.reserve_bytes // _OUTPUT_PART)
+
+    def input_limit(self, bytes_max: int) -> int:
+        """Return how much partly received input all client links may hold, up to `bytes_max`."""
+        if self.free_bytes is None:
+            return bytes_max
+        return min(bytes_max, self.free_bytes // _INPUT_PART)
+
+    def begin_restore(self, free_bytes: int | None) -> None:
+        """Set the floor for restoring a received snapshot next to the current state."""
+        free_bytes = free_bytes or 0
+        if failed := self._failed_floor_bytes:
+            # Python keeps what the last attempt took. This one may reuse that, and little more.
+            self.restore_floor_bytes = max(failed // 2, min(failed, free_bytes))
+        else:
+            # A server that is already low may use half of the rest: a small snapshot cures it.
+            self.restore_floor_bytes = min(self.reserve_bytes, free_bytes) // 2
+
+    def allows_restore(self, free_bytes: int) -> bool:
+        """Return whether the restore may continue."""
+        return free_bytes >= self.restore_floor_bytes
+
+    def end_restore(self, *, did_fit: bool) -> None:
+        """Note that the restore finished, or was abandoned for lack of memory."""
+        failed = self._failed_floor_bytes or self.restore_floor_bytes
+        self._failed_floor_bytes, self.restore_floor_bytes = 0 if did_fit else failed, 0

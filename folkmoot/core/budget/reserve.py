@@ -1,0 +1,70 @@
+"""The thresholds at which a disk or the memory counts as low.
+
+Pure: no I/O, no clock, no randomness.
+
+    reserve + margin    a shortage ends
+    reserve             a shortage begins
+    reserve - margin    the reserve is spent
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import attrs
+
+from folkmoot.core.space_shortage import CLEAR_FACTOR, Shortage, Supply
+from folkmoot.core.trace import TraceEvent
+from folkmoot.core.types import NodeId
+
+MEASURE_BYTES_MAX = 4 << 20
+
+
+@attrs.frozen
+class ReserveChanged(TraceEvent):
+    """The disk or the memory of this server is low now, or is not any more."""
+
+    severity: ClassVar[str] = "warning"
+    low: bool
+    free_bytes: int
+    reserve_bytes: int
+    supply: Supply = Supply.DISK
+
+    def __str__(self) -> str:
+        name = self.supply.name.lower()
+        found = f"{self.free_bytes} bytes are free, the reserve is {self.reserve_bytes}"
+        if self.low:
+            return f"the {name} is low: {found}; commands are refused while this server leads"
+        return f"the {name} has room again: {found}"
+
+
+def margin(configured_bytes: int) -> float:
+    """Return the distance between thresholds. It does not grow with the effective reserve."""
+    return (CLEAR_FACTOR - 1) * configured_bytes
+
+
+class Reserve:
+    """The part of a server's disk or memory that must stay free.
+
+    - `shortage` is set exactly while the supply is low.
+    """
+
+    def __init__(self, supply: Supply, node_id: NodeId, reserve_bytes: int) -> None:
+        self.reserve_bytes = reserve_bytes
+        self.free_bytes: int | None = None
+        """Free at the last measurement, less what is already committed; None if unknown."""
+        self.shortage: Shortage | None = None
+        self.measure_bytes = min(reserve_bytes // 8, MEASURE_BYTES_MAX) or MEASURE_BYTES_MAX
+        """The most that may be written between two measurements."""
+        self._supply = supply
+        self._node_id = node_id
+        self._margin_bytes = margin(reserve_bytes)
+
+    def _update(self, free_bytes: int) -> list[TraceEvent]:
+        was_low = self.shortage is not None
+        is_low = free_bytes < self.reserve_bytes + (self._margin_bytes if was_low else 0)
+        self.free_bytes = free_bytes
+        found = free_bytes, self.reserve_bytes, self._supply
+        is_spent = free_bytes < self.reserve_bytes - self._margin_bytes
+        self.shortage = Shortage(self._node_id, *found, is_spent) if is_low else None
+        return [ReserveChanged(is_low, *found)] if is_low != was_low else []
