@@ -39,6 +39,7 @@ class SimDisk:
         self.member = member
         self.rng = rng
         self.files = MemoryFiles()
+        self.files.capacity_bytes = self._capacity_bytes = member.world.options.disk_bytes or None
         self.store: LogStore
         self.housekeeping: SimHousekeeping
         self.slow_s = 0.0
@@ -82,6 +83,7 @@ class SimDisk:
         except StorageCorrupt:
             raise
         except (PowerCut, StorageError) as error:
+            self._check_space(error)
             trace.add("fault", self.member.name, type(error).__name__)
             trace.count("faults in recovery or closing")
             if isinstance(error, PowerCut):
@@ -89,10 +91,14 @@ class SimDisk:
             else:
                 self.files.kill()
 
+    def _check_space(self, error: Exception) -> None:
+        if self._capacity_bytes and isinstance(error, StorageFull):
+            raise Violation(f"LogHasSpace: server {self.member.name} filled its own disk: {error}")
+
     def calm(self) -> None:
         """No faults from now on."""
         self.slow_s = 0.0
-        self.files.cut_power_at = self.files.capacity_bytes = None
+        self.files.cut_power_at, self.files.capacity_bytes = None, self._capacity_bytes
         self.files._failures.clear()
 
     def cut_power_soon(self, operations_max: int) -> None:
@@ -214,6 +220,7 @@ class SimDisk:
 
     def failed(self, error: Exception) -> None:
         """Fail-stop: the member ends here. A power cut takes what was not synced."""
+        self._check_space(error)
         if isinstance(error, PowerCut):
             self.member.world.trace.count("crashes inside a disk operation")
             self.member.crash(power_cut=True)

@@ -213,6 +213,8 @@ class SimHousekeeping:
             member.disk.cut_power_soon(3)
         try:
             if self._phase == "steps":
+                if member.world.options.disk_bytes:  # other runs let the write itself fail
+                    self._disk.store.space().check_compaction()
                 if next(self._steps, None) is None:
                     self._phase = "install"
             elif self._phase == "sweep":

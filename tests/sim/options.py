@@ -22,10 +22,19 @@ STORED_SEEDS = 3000
 """Seeds below this are stored for planted bugs: a new option leaves their runs as they are."""
 CHURN_RATE = 0.9
 """Changes of members a second: more than any seed draws."""
-CHANGES = ("nothing", "members", "churn", "mix-ups", "policy", "releases", "low-bounds")
+CHANGES = (
+    "nothing",
+    "members",
+    "churn",
+    "mix-ups",
+    "policy",
+    "releases",
+    "low-bounds",
+    "small-disks",
+)
 """What alone is to change about the cluster: nothing; its members; the same, often; disks,
 addresses and clusters are mixed up, too; access rules and quotas; the release that servers run;
-nothing, and the bounds of the code are low.
+nothing, and the bounds of the code are low; nothing, and the disks are small.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -108,6 +117,8 @@ class Options:
     sync_s: float = 0.001
     slow_disk_rate: float = 0.0
     disk_failure_rate: float = 0.0
+    disk_bytes: int = 0
+    """The capacity of every disk for the whole run; 0: unlimited. See `small_disks.py`."""
     encrypts: bool = False
     """Disks are encrypted; where servers compact, keys are rotated as well."""
 
@@ -211,6 +222,8 @@ class Options:
 
     def storage(self, node_id: int) -> StorageConfig:
         """A server's configuration of its disk: each compacts at indexes of its own."""
+        if self.disk_bytes:
+            return _draw_small_storage(self.seed)
         if not self.compacts:
             return StorageConfig(segment_bytes=self.segment_bytes)
         rng = random.Random(f"folkmoot storage {self.seed} {node_id}")
@@ -275,6 +288,8 @@ class Options:
             return self
         if changes == "low-bounds":
             return attrs.evolve(self, low_bounds=True)
+        if changes == "small-disks":
+            return self._with_small_disks()
         if changes == "policy":
             rate = random.Random(f"folkmoot policy {self.seed}").uniform(0.5, 4.0)
             return attrs.evolve(self, policy_rate=round(rate, 3))
@@ -289,6 +304,22 @@ class Options:
             return changed
         rate = random.Random(f"folkmoot mix-ups {self.seed}").uniform(0.1, 0.8)
         return attrs.evolve(changed.over_streams(), mix_up_rate=round(rate, 3))
+
+    def _with_small_disks(self) -> Options:
+        """Drop the faults that fake a full disk, and the limits that would starve bulk data."""
+        rng = random.Random(f"folkmoot small disks {self.seed}")
+        return attrs.evolve(
+            self,
+            disk_bytes=rng.randint(640, 1280) << 10,
+            compacts=True,
+            full_disk_rate=0.0,
+            disk_failure_rate=0.0,
+            small_limits=False,
+            low_bounds=False,
+            block_bytes=rng.choice((8 << 10, 64 << 10)),
+            clients=2,
+            work_rate=min(self.work_rate, 6.0),
+        )
 
     def over_streams(self) -> Options:
         """The same without datagrams: members say who they are when a connection begins."""
@@ -333,6 +364,19 @@ class Options:
         for one in [changes] if changes else _draw_changes(seed):
             options = options.with_changes(one)
         return options
+
+
+def _draw_small_storage(seed: int) -> StorageConfig:
+    """The default sizes divided by 512, sometimes with less log and slower transfers."""
+    rng = random.Random(f"folkmoot small storage {seed}")
+    return StorageConfig(
+        segment_bytes=16 << 10,
+        compaction_log_bytes=12 << 10,
+        log_keep_bytes=rng.choice((0, 64 << 10)),
+        log_keep_bytes_max=rng.choice((32 << 10, 512 << 10)),
+        transfer_bytes_per_s=rng.choice((16 << 10, 256 << 10)),
+        reserve_bytes=256 << 10,
+    )
 
 
 def _draw_changes(seed: int) -> list[str]:

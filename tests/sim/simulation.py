@@ -42,6 +42,7 @@ from tests.sim.options import Fault, Options
 from tests.sim.releases import NewTill, Till
 from tests.sim.scale import scaled
 from tests.sim.scheduler import Clock, Scheduler
+from tests.sim.small_disks import DiskWorkload
 from tests.sim.strangers import Strangers
 from tests.sim.tenants import TENANTS
 from tests.sim.trace import Trace
@@ -248,8 +249,13 @@ class Simulation:
             self._script(self)
         else:
             self.nemesis.start()
+        workload = DiskWorkload(self) if self.options.disk_bytes else None
+        if workload is not None:
+            workload.start()
         self.scheduler.run(self.options.duration_s)
         self._heal()
+        if workload is not None:
+            workload.finish()
         self._demand_rest()
         self.checks.finished()
         self.trace.count("segments sealed", self._segments())
