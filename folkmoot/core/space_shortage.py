@@ -6,6 +6,7 @@ Pure: no I/O, no clock, no randomness. When there is one is decided in core/budg
 from __future__ import annotations
 
 import enum
+import math
 
 import attrs
 
@@ -47,6 +48,8 @@ class Shortage:
     supply: Supply = Supply.DISK
     is_spent: bool = attrs.field(default=False, eq=False)
     """It is low by more than a quarter of the setting. Other servers are not told this."""
+    command_bytes_per_s: float = attrs.field(default=math.inf, eq=False)
+    """The rate at which this server may propose commands. Also local to it."""
 
     def message(self) -> str:
         """What a client is told whose command is refused."""

@@ -9,6 +9,7 @@ from tests.planted import (  # noqa: F401 - importing them registers their twins
     compaction,
     consensus,
     disk,
+    disk_space,
     installs,
     members,
     serving,

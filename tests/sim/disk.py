@@ -32,13 +32,21 @@ if TYPE_CHECKING:
 KEYS = [Key(bytes([number]) * 32) for number in range(3)]
 
 
+class FixedFiles(MemoryFiles):
+    """A disk whose freed space can be reused, so that a power cut cannot undo a truncation."""
+
+    def truncate(self, name: str, size_bytes: int) -> None:
+        super().truncate(name, size_bytes)
+        self.sync(name)
+
+
 class SimDisk:
     """What survives a member's crash, and the port through which its replica writes."""
 
     def __init__(self, member: Member, rng: random.Random) -> None:
         self.member = member
         self.rng = rng
-        self.files = MemoryFiles()
+        self.files = FixedFiles() if member.world.options.disk_bytes else MemoryFiles()
         self.files.capacity_bytes = self._capacity_bytes = member.world.options.disk_bytes or None
         self.store: LogStore
         self.housekeeping: SimHousekeeping

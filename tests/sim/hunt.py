@@ -118,6 +118,16 @@ BY_MIX_UPS = {
 }
 """The same, for runs in which disks, addresses and clusters are mixed up."""
 
+BY_SMALL_DISKS = {
+    "reserve_ignores_the_next_compaction": "",
+    "deletes_start_no_compaction": "WritesResume",
+    "refused_snapshot_stays_pinned": "WritesResume",
+    "deletes_outrun_compaction": "LogHasSpace",
+    "follower_outruns_its_compaction": "LogHasSpace",
+    "log_overtakes_every_snapshot": "MembersCatchUp",
+}
+"""The same, for runs on disks of fixed capacity."""
+
 QUIET = {"clients": 0, "duration_s": 6.0}
 COMPACTING = {"compacts": True, "clients": 3, "work_rate": 40, "duration_s": 12.0}
 BUSY = {"clients": 6, "burst": 1, "prefer_leader": 0.0, "duration_s": 5.0}
@@ -172,6 +182,8 @@ def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
         return _plain(seed, "members"), None
     if bug in BY_MIX_UPS:
         return _plain(seed, "mix-ups"), None
+    if bug in BY_SMALL_DISKS:
+        return _plain(seed, "small-disks"), None
     script, fields, _ = BY_SCRIPT[bug]
     return Options(seed=seed, **fields), script  # type: ignore[arg-type]
 
@@ -183,7 +195,7 @@ def _plain(seed: int, changes: str) -> Options:
 
 def is_caught(bug: str, seed: int) -> bool:
     """Whether a run shows the bug, and for the right reason."""
-    by_seed = BY_SEED | BY_CHANGES_OF_MEMBERS | BY_MIX_UPS
+    by_seed = BY_SEED | BY_CHANGES_OF_MEMBERS | BY_MIX_UPS | BY_SMALL_DISKS
     said = by_seed[bug] if bug in by_seed else BY_SCRIPT[bug][2]
     options, script = run_of(bug, seed)
     causes = [one for one in CAUSES if one.__name__ == said]
@@ -225,7 +237,7 @@ def store(found: Mapping[str, list[int]]) -> None:
 def main(chosen: Sequence[str]) -> int:
     """Look for seeds for these bugs, or for all; 1 if one shows in none."""
     by_bug = stored()
-    listed = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SCRIPT]
+    listed = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
     bugs = chosen or listed
     if unknown := sorted(set(bugs) - set(listed)):
         sys.exit(f"{unknown[0]!r} is in no table of tests/sim/hunt.py: add it to BY_SEED first")

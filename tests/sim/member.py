@@ -302,8 +302,6 @@ class Member:
             raise Violation(f"server {self.name} raises the alarm: {event}")
         elif isinstance(event, SnapshotOvertaken):
             self.world.trace.count("transfers overtaken by the log")
-            if self.world.is_healing:  # the operator does what the warning says
-                self.replica.snapshots._reads._bytes_per_s *= 2
         elif isinstance(event, SnapshotDiscarded):
             self.world.trace.add("snapshot discarded", self.name, event.why)
             self.world.trace.count("received snapshots damaged")

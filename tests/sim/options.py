@@ -205,6 +205,8 @@ class Options:
 
     def raft(self) -> RaftConfig:
         """The servers' configuration of consensus."""
+        if self.disk_bytes:  # scaled like the reserve, which must absorb a window
+            return RaftConfig(append_bytes_max=4 << 10, window_bytes=16 << 10)
         if not self.small_limits:
             return RaftConfig()
         return RaftConfig(

@@ -28,7 +28,7 @@ def scaled(options: Options) -> Iterator[None]:
         (compacting, "SLICE_BYTES", options.slice_bytes),
         (compacting, "RETRY_S", 1.0),
         (snapshot_receiver, "PAUSE_S", 1.0),
-        (snapshot_sender, "REST_S", 0.5),
+        (snapshot_sender, "REST_S", snapshot_sender.REST_S if options.disk_bytes else 0.5),
         (session_delivery, "FRAME_BYTES", options.frame_bytes),
         (reading, "FRAME_BYTES", options.frame_bytes),
         (client_output, "PULL_BYTES", 2 * options.frame_bytes),

@@ -12,6 +12,7 @@ from tests.sim.hunt import (
     BY_MIX_UPS,
     BY_SCRIPT,
     BY_SEED,
+    BY_SMALL_DISKS,
     is_caught,
     run_of,
     stored,
@@ -19,7 +20,7 @@ from tests.sim.hunt import (
 from tests.sim.simulation import clean
 
 SEEDS = stored()
-BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SCRIPT]
+BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
 
 pytestmark = pytest.mark.sim
 

@@ -47,6 +47,11 @@ class CompactionEstimate:
         self._log_bytes -= self._frozen_bytes
         self._frozen_bytes, self._saved_unacked_bytes = 0, self._frozen_unacked_bytes
 
+    @property
+    def backlog_bytes(self) -> int:
+        """Uncompacted log beyond the normal amount; negative while compaction keeps up."""
+        return self._log_bytes - self._config.compaction_log_bytes - self._config.segment_bytes
+
     def needed_bytes(
         self, free_bytes: int, state_bytes: int, unacked_bytes: int, *, is_running: bool
     ) -> int:
@@ -55,13 +60,11 @@ class CompactionEstimate:
         Unacknowledged data is weighed as memory, which exceeds its size in a file. So no more of it
         is subtracted here than the budget currently counts.
         """
-        config = self._config
         if not is_running:
             self._idle_bytes = free_bytes
         written_bytes = max(self._idle_bytes - free_bytes, 0)
-        normal_bytes = config.compaction_log_bytes + config.segment_bytes
         needed_bytes = max(state_bytes - min(self._saved_unacked_bytes, unacked_bytes), 0)
-        needed_bytes += max(self._log_bytes - normal_bytes, 0)
+        needed_bytes += max(self.backlog_bytes, 0)
         return max(needed_bytes - written_bytes, 0)
 
     def was_acknowledged(self, unacked_bytes: int) -> bool:

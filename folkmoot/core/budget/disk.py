@@ -4,7 +4,8 @@ Pure: no I/O, no clock, no randomness.
 
     free space            consequence
     below the reserve     commands that add data are rejected; little log is retained
-    reserve spent         the remaining commands are throttled; no log is kept for offline members
+    reserve spent         a leader throttles the remaining commands, a follower waits for its
+                          compaction, and no log is kept for offline members
     below two segments    only the log may write: no compaction, no incoming snapshot
 
 The reserve is `storage.reserve_bytes`, and grows when the next compaction needs more.
@@ -26,6 +27,10 @@ from folkmoot.core.types import NodeId
 
 _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
+_THROTTLE_S = 8
+"""Throttled commands would use their space in this long. The rate falls as the space shrinks."""
+_SEGMENT_S = 1024
+"""At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
 
 
 @attrs.frozen
@@ -104,6 +109,8 @@ class DiskBudget(Reserve):
         self._config = config
         self._headroom_bytes = 0
         self._has_warned = False
+        self.must_pause_appends = False
+        """As a follower, accept no entries: they would take the space of the running compaction."""
 
     def observe(
         self,
@@ -126,12 +133,29 @@ class DiskBudget(Reserve):
         self.reserve_bytes = self._config.reserve_beside(needed_bytes)
         self._headroom_bytes = usable_bytes - self.reserve_bytes
         events = self._update(usable_bytes)
+        self.must_pause_appends = False
+        if self.shortage is not None and self.shortage.is_spent:
+            space = DiskSpace(self._config, free_bytes - unacked_bytes)
+            slack_bytes = space.spare_bytes - needed_bytes
+            rate = self._command_rate(slack_bytes)
+            self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
+            is_behind = is_compacting and self.compaction.backlog_bytes > 0
+            self.must_pause_appends = is_behind and slack_bytes < self._margin_bytes
         if self.shortage is None:
             self._has_warned = False
         elif not (self.can_compact or self._has_warned):
             self._has_warned = True
             events.append(NoRoomToCompact(usable_bytes, self._config.log_room_bytes))
         return events
+
+    def _command_rate(self, slack_bytes: int) -> float:
+        """Return the rate for commands, given the space that the log and compaction do not need.
+
+        They leave the margin, in which followers would pause, but may reach the next compaction.
+        """
+        normal_bytes = min(-self.compaction.backlog_bytes, slack_bytes)
+        allowed_bytes = max(slack_bytes - self._margin_bytes, normal_bytes)
+        return max(allowed_bytes / _THROTTLE_S, self._config.segment_bytes / _SEGMENT_S)
 
     @property
     def can_compact(self) -> bool:
@@ -143,8 +167,13 @@ class DiskBudget(Reserve):
         """Return whether this much uncompacted log threatens the space for compacting it."""
         return 2 * log_bytes >= self._headroom_bytes
 
-    def log_retention(self) -> tuple[int, int]:
-        """Return the bytes of log to retain: always, and at most for a follower that needs it."""
+    def log_retention(self, *, for_snapshot: bool) -> tuple[int, int]:
+        """Return the bytes of log to retain: always, and at most for a follower that needs it.
+
+        `for_snapshot`: a follower is catching up from a snapshot, and would have to start again
+        without the log. It may then be as large as the space still left for new writes, so it
+        takes at most half of that space.
+        """
         config, low = self._config, self.shortage
         least = config.log_keep_bytes
         most = max(least, config.log_keep_bytes_max)
@@ -152,4 +181,6 @@ class DiskBudget(Reserve):
             # Some is still retained: a member that restarts may have no space for a snapshot.
             most = min(most, low.free_bytes // _RETAINED_PART)
             least = 0 if low.is_spent else min(least, most)
+        elif for_snapshot:
+            most = max(most, self._headroom_bytes - config.log_room_bytes)
         return least, most

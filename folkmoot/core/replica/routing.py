@@ -7,6 +7,7 @@ The leader also proposes entries of its own: see `core/replica/session_expiry.py
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Callable
 
@@ -16,6 +17,7 @@ from folkmoot.core.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, Unavailable
 from folkmoot.core.raft import Raft, Role
+from folkmoot.core.replica.command_throttle import CommandThrottle
 from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.session_expiry import SessionExpiry
@@ -106,6 +108,7 @@ class Router:
         """Session id -> the sequence that its next group must begin with; of this term."""
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
+        self._throttle = CommandThrottle()
         self._expiry = SessionExpiry(raft)
         self.is_unsettled: Callable[[float], bool] = lambda now: False
         """Whether what is proposed now is to have FLAG_UNSETTLED."""
@@ -185,13 +188,14 @@ class Router:
             if state.term != self._leading_term:
                 self._leading_term = state.term
                 self._next_sequence.clear()
+                self._throttle = CommandThrottle()
                 self._expiry.begin_term()
             if raft.is_leader_ready:
                 self._lead(now, shortage, is_look=is_look)
             else:
                 self._wait_to_lead(now)
             return None
-        leader = raft.leader
+        leader, self._throttle.waiting = raft.leader, {}
         self._take_all_forwarded()
         self._keep_alives, self._is_hurried = [], False
         route = None if leader is None else (raft.term, leader, self._peer_epochs.get(leader, 0))
@@ -229,10 +233,13 @@ class Router:
             self._keep_alives, self._is_hurried = [], False
             groups.append(encode_keep_alive(keep_alives))
         commands = filter(self._in_order, fresh)
-        if shortage is None:
-            groups.extend(commands)
+        if shortage is not None:
+            admitted = self._throttle.admit(commands, shortage.command_bytes_per_s, now)
+            groups += [self._sifted(group, shortage) for group in admitted]
+        elif self._throttle.waiting:
+            groups += self._throttle.admit(commands, math.inf, now)
         else:
-            groups += [self._sifted(group, shortage) for group in commands]
+            groups.extend(commands)
         due: list[Group] = []
         if is_look:
             due = self._expiry.due(self.multiplexer, now, has_entries=bool(groups))

@@ -63,7 +63,8 @@ class StorageMaintenance:
             self._tell_shortage()
         self._is_exchanging = not snapshots.is_idle
         if self._is_exchanging:
-            snapshots.turn(self._local.multiplexer, now)
+            is_disk_low = self._reserves.disk.shortage is not None
+            snapshots.turn(self._local.multiplexer, now, is_disk_low=is_disk_low)
             state = snapshots.install.take(applicable)
             if state is not None:
                 self._go_over(state)

@@ -44,7 +44,7 @@ class ArchiveReader:
     waiting: deque[_AskedBytes] = attrs.field(factory=deque)
     """What is to be read for it, in order."""
     is_urgent: bool = False
-    """Nothing is committed until it has the archive: the rate does not hold for it."""
+    """The rate limit does not apply to it: see `sender.py`."""
 
     @property
     def size_bytes(self) -> int:

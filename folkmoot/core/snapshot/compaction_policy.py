@@ -23,7 +23,7 @@ compacts until they are gone: that is how a key is rotated, and how encryption i
 THE LOG below S is not needed by this server. It is kept for followers that lag: `log_keep_bytes`
 of it always, up to `log_keep_bytes_max` while one that answers needs it, and little while the disk
 is low. One member that is away for a day does not hold it (bugs E10), and one that receives the
-snapshot finds the log that goes on from it (bugs E7).
+snapshot finds the log that goes on from it, as far as the disk budget allows (bugs E7).
 """
 
 from __future__ import annotations
@@ -121,6 +121,8 @@ class CompactionPolicy:
         self._retry_at: float | None = None
         self._trim_at = 0.0
         self._room_at = 0.0
+        self._is_catching_up = False
+        """A follower is receiving a snapshot, or the log that was written during the transfer."""
         self._is_making_room = False
         """A compaction was begun since the disk became low."""
         self._may_be_unclean = False
@@ -291,7 +293,10 @@ class CompactionPolicy:
         needed = self._raft.reachable_match(now)
         if sending is not None:
             needed = sending if needed is None else min(needed, sending)
-        target = self._storage.trim_target(*self._budget.log_retention(), needed)
+        is_lagging = needed is not None and needed < self.index
+        self._is_catching_up = sending is not None or (self._is_catching_up and is_lagging)
+        limits = self._budget.log_retention(for_snapshot=self._is_catching_up)
+        target = self._storage.trim_target(*limits, needed)
         if target is not None and target > start:
             # Consensus first: what it does not know any more it does not read.
             self._raft.compact(target, now)

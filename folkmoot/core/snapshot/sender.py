@@ -10,10 +10,10 @@ an archive that its follower does not ask for is given up, and its files with it
 for the clients' sake, so it does not hold while they wait for this very follower.
 
 While an archive is sent, the log behind it must not be trimmed, or the follower could not go on
-from it: `oldest` tells (bugs E7). Where the log is trimmed all the same, as it has become too long,
-the follower is offered the snapshot as it is now, and keeps the files that both have.
-With a rate too low for the writes that come in this never ends. Rate and log are limits that the
-operator has set, so they are kept, and a warning names them.
+from it: `oldest` tells (bugs E7). Where the log is trimmed all the same, for lack of disk space,
+the follower is offered the current snapshot, and keeps the files that both have. The rate limit is
+then lifted for it, or the log could overtake it forever. It is also lifted while the disk is low:
+writes then wait for the space of the files that the transfer has pinned.
 
 Files are sent as they lie on the disk: they are verified where they are read back. A follower that
 finds one damaged says so, and then it is verified here, too: a leader whose own snapshot is damaged
@@ -97,6 +97,7 @@ class SnapshotSender:
         self._send = send
         self._tell = tell
         self._sendings: dict[NodeId, Sending] = {}
+        self._overtaken: set[NodeId] = set()
         self._rests_until = -math.inf
         self._is_opening = False
         self._opened: ArchiveReader | None = None
@@ -128,7 +129,7 @@ class SnapshotSender:
             for peer, one in sorted(self._sendings.items())
         }
 
-    def tick(self, now: float) -> None:
+    def tick(self, now: float, *, is_disk_low: bool = False) -> None:
         """Offer and give up, as it is time."""
         if self.is_idle and self._raft.role is not Role.LEADER:
             return
@@ -146,8 +147,9 @@ class SnapshotSender:
         for peer in below:
             self._offer(peer, now)
         awaited = self._raft.followers_awaited()
+        self._overtaken.intersection_update(below)
         for peer, one in self._sendings.items():
-            one.reader.is_urgent = peer in awaited
+            one.reader.is_urgent = is_disk_low or peer in awaited or peer in self._overtaken
         if self._opened is not None and not below:
             self._reads.remove(self._opened)
             self._opened = None
@@ -201,6 +203,7 @@ class SnapshotSender:
         one = self._sendings.get(peer)
         if one is not None and one.reader.index < log_start:
             self._drop(peer)  # the log does not go on from there any more
+            self._overtaken.add(peer)
             self._tell(SnapshotOvertaken(peer, one.received_bytes, one.reader.size_bytes))
             one = None
         if one is None:

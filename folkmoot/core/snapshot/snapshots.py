@@ -79,9 +79,9 @@ class Snapshots:
         elif type(message) is Damaged:
             self.sender.damaged(sender, message)
 
-    def turn(self, present: Multiplexer, now: float) -> None:
+    def turn(self, present: Multiplexer, now: float, *, is_disk_low: bool) -> None:
         """Do what is due."""
-        self.sender.tick(now)
+        self.sender.tick(now, is_disk_low=is_disk_low)
         self._reads.tick(now)
         self.backups.tick(now)
         self.receiver.tick(now)

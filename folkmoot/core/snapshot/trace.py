@@ -81,8 +81,8 @@ class SnapshotOvertaken(TraceEvent):
     def __str__(self) -> str:
         return (
             f"member {self.member} had {self.received_bytes} of {self.size_bytes} bytes of the "
-            "snapshot when the log behind it was trimmed, and is sent a newer one. If this goes on "
-            "it never catches up: raise storage.transfer_bytes_per_s or storage.log_keep_bytes_max"
+            "snapshot when the log behind it was trimmed for lack of disk space. It is sent a "
+            "newer one at full speed. If this repeats, free some space on this server's disk"
         )
 
 

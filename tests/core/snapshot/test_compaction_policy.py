@@ -607,3 +607,13 @@ def test_a_roll_for_which_there_is_no_room_is_tried_again_later() -> None:
     bench.turn(11.0)
     bench.turn(11.0)
     assert (bench.policy.is_short_of_room, bench.storage.jobs) == (False, [Roll(), Roll()])
+
+
+def test_extra_log_is_retained_until_the_receiver_of_a_snapshot_has_caught_up() -> None:
+    bench = compacted()
+    bench.reserve(CONFIG.log_room_bytes + 9000)
+    steps = (0, None), (None, 0), (0, None), (bench.index, None), (0, None)
+    for now, (reachable, sending) in enumerate(steps, 10):
+        bench.raft.reachable = reachable
+        bench.turn(now, sending=sending)
+    assert [most for _, most, _ in bench.storage.asked] == [500, 9000, 9000, 500, 500]

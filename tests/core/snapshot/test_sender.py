@@ -215,3 +215,21 @@ def test_what_was_read_for_one_that_is_given_up_is_not_sent(why: str) -> None:
         leader.turn(1.1 + SILENCE_S)
     leader.work()
     assert not leader.sent_to(TWO, Chunk)
+
+
+def test_the_rate_limit_is_lifted_on_a_low_disk_and_for_an_overtaken_transfer() -> None:
+    peer = NodeId(2)
+    leader = Leader(peer)
+    sendings = leader.sender._sendings
+    leader.turns(0.0)
+    for is_disk_low in (True, False):
+        leader.sender.tick(0.0, is_disk_low=is_disk_low)
+        assert sendings[peer].reader.is_urgent is is_disk_low
+    leader.index = leader.raft.log.start_index = 200
+    leader.turns(1.0)
+    assert sendings[peer].reader.is_urgent
+    leader.raft.below.clear()
+    leader.turns(2.0)
+    leader.raft.below.add(peer)
+    leader.turns(3.0)
+    assert not sendings[peer].reader.is_urgent

@@ -1,0 +1,53 @@
+"""How the disk budget shares the space between commands, compaction and retained log."""
+
+import math
+
+import pytest
+
+from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.config import StorageConfig
+
+MIB = 1 << 20
+CONFIG = StorageConfig()
+
+
+def observed(free_mib, log_mib=0, **named):
+    budget = DiskBudget(1, CONFIG)
+    budget.compaction.applied(log_mib * MIB)
+    budget.observe(free_mib * MIB, **named)
+    return budget
+
+
+def test_commands_are_throttled_only_once_the_reserve_is_spent():
+    rates = [observed(free).shortage.command_bytes_per_s for free in (96, 88, 40, 20, 0)]
+    assert rates == [math.inf, 5 * MIB, 1.75 * MIB, 0.5 * MIB, 8 << 10]
+
+
+def test_throttled_commands_leave_space_for_a_compaction_that_takes_ten_minutes():
+    budget, free_bytes, log_bytes = DiskBudget(1, CONFIG), 95 * MIB, 0
+    for _ in range(600):
+        budget.observe(free_bytes - log_bytes)
+        written = int(budget.shortage.command_bytes_per_s)
+        budget.compaction.applied(written)
+        log_bytes += written
+    assert free_bytes - 2 * log_bytes >= CONFIG.log_room_bytes
+
+
+@pytest.mark.parametrize(
+    ("free_mib", "log_mib", "is_compacting", "pauses"),
+    [(60, 40, True, True), (90, 40, True, False), (60, 40, False, False), (20, 10, True, False)],
+)
+def test_a_follower_pauses_only_for_a_late_compaction_that_lacks_space(
+    free_mib, log_mib, is_compacting, pauses
+):
+    budget = observed(free_mib, log_mib, is_compacting=is_compacting)
+    assert budget.must_pause_appends is pauses
+    budget.observe(1 << 40, is_compacting=is_compacting)
+    assert not budget.must_pause_appends
+
+
+@pytest.mark.parametrize(("free_mib", "most_mib"), [(10_144, 10_000), (200, 256), (100, 25)])
+def test_log_for_a_snapshot_transfer_is_limited_by_the_free_space(free_mib, most_mib):
+    budget = observed(free_mib)
+    assert budget.log_retention(for_snapshot=True)[1] == most_mib * MIB
+    assert budget.log_retention(for_snapshot=False)[1] == min(most_mib, 256) * MIB
