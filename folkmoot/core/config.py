@@ -142,10 +142,11 @@ class StorageConfig:
     snapshot."""
     log_keep_bytes_max: int = _number(256 << 20, 0, 1 << 40)
     """Maximum log retained for a reachable follower that still needs it. A follower further
-    behind receives a snapshot."""
+    behind receives a snapshot, during which more is retained if the disk has space."""
     transfer_bytes_per_s: int = _number(16 << 20, 1 << 10, 1 << 40)
     """Combined rate limit for sending snapshots and backups. It does not apply to a follower
-    that is needed for a quorum."""
+    that is needed for a quorum or whose transfer the log has overtaken, or to any follower while
+    the leader's disk is low."""
     keyring: str = attrs.field(default="", validator=_text)
     """Keyring file from `folkmoot keyring init`, used to encrypt the log, snapshots and backups.
     All members need the same keys. Empty disables encryption at rest."""

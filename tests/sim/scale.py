@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from types import ModuleType
 from unittest import mock
 
+from folkmoot.core.budget import disk
 from folkmoot.core.replica import client_output, client_turns, replica, session_delivery
 from folkmoot.core.replica import outstanding_commands as outstanding_commands
 from folkmoot.core.replica import read_queue as reading
@@ -28,7 +29,6 @@ def scaled(options: Options) -> Iterator[None]:
         (compacting, "SLICE_BYTES", options.slice_bytes),
         (compacting, "RETRY_S", 1.0),
         (snapshot_receiver, "PAUSE_S", 1.0),
-        (snapshot_sender, "REST_S", snapshot_sender.REST_S if options.disk_bytes else 0.5),
         (session_delivery, "FRAME_BYTES", options.frame_bytes),
         (reading, "FRAME_BYTES", options.frame_bytes),
         (client_output, "PULL_BYTES", 2 * options.frame_bytes),
@@ -46,6 +46,9 @@ def scaled(options: Options) -> Iterator[None]:
         (snapshot_frames, "CHUNK_BYTES", options.block_bytes),
         (snapshot_receiver, "CHUNK_BYTES", options.block_bytes),
     ]
+    if not options.disk_bytes:
+        # Nothing waits for space on an unlimited disk, and its log would never overtake a transfer.
+        values += [(snapshot_sender, "REST_S", 0.5), (disk, "TRANSFER_LOG_RATIO", 0)]
     with contextlib.ExitStack() as stack:
         for module, name, value in values:
             stack.enter_context(mock.patch.object(module, name, value))

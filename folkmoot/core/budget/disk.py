@@ -25,6 +25,9 @@ from folkmoot.core.space_shortage import Supply
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
+TRANSFER_LOG_RATIO = 1
+"""Log retained for a snapshot transfer, relative to the space still left for new writes. At 1 it
+stops growing when it has taken half of that space."""
 _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
 _THROTTLE_S = 8
@@ -171,8 +174,7 @@ class DiskBudget(Reserve):
         """Return the bytes of log to retain: always, and at most for a follower that needs it.
 
         `for_snapshot`: a follower is catching up from a snapshot, and would have to start again
-        without the log. It may then be as large as the space still left for new writes, so it
-        takes at most half of that space.
+        without the log.
         """
         config, low = self._config, self.shortage
         least = config.log_keep_bytes
@@ -182,5 +184,5 @@ class DiskBudget(Reserve):
             most = min(most, low.free_bytes // _RETAINED_PART)
             least = 0 if low.is_spent else min(least, most)
         elif for_snapshot:
-            most = max(most, self._headroom_bytes - config.log_room_bytes)
+            most = max(most, TRANSFER_LOG_RATIO * (self._headroom_bytes - config.log_room_bytes))
         return least, most

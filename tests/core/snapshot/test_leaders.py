@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from unittest import mock
 
 import attrs
 import pytest
 
+from folkmoot.core.budget import disk
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
@@ -188,6 +190,7 @@ def test_a_leader_keeps_what_a_follower_needs_while_that_restores_for_long() -> 
     assert sending["received_bytes"] == sending["size_bytes"]
 
 
+@mock.patch.object(disk, "TRANSFER_LOG_RATIO", 0)
 def test_an_offer_that_was_overtaken_by_a_newer_one_is_passed_over() -> None:
     """Bugs E3: 20 is being received when the offer of 10 arrives."""
     world = world_of(storage=KEEPS_LITTLE)
@@ -284,8 +287,11 @@ def test_a_leader_that_leads_no_more_lets_the_files_go() -> None:
 
 
 @pytest.mark.parametrize("keep_max", [0, 1 << 20])
-def test_a_slow_follower_under_load_catches_up(keep_max: int) -> None:
+@pytest.mark.parametrize("has_space", [False, True])
+def test_a_slow_follower_under_load_catches_up(keep_max: int, has_space: bool, monkeypatch) -> None:
     """Bugs E7: the leader writes, compacts and trims all the time."""
+    if not has_space:
+        monkeypatch.setattr(disk, "TRANSFER_LOG_RATIO", 0)
     storage = attrs.evolve(STORAGE, log_keep_bytes_max=keep_max, transfer_bytes_per_s=3000)
     world = world_of(storage=storage)
     recorder = Recorder(world)
@@ -302,12 +308,13 @@ def test_a_slow_follower_under_load_catches_up(keep_max: int) -> None:
     begun, taken = follower.events(SnapshotBegun), follower.events(SnapshotTaken)
     assert max(begun[-1].index, world.leader.desk.store.compaction.index) > begun[0].index
     assert len(taken) == 1
-    assert (len(begun) > 1) == (not keep_max), "the log waits, or the follower gets the next"
+    assert len(begun) == (1 if keep_max or has_space else 2), "the second is sent at full speed"
     whole = recorder.sent_bytes()
     assert whole < 4 * world.leader.desk.store.snapshot.size_bytes, "files that both have come once"
     world.settle()
 
 
+@mock.patch.object(disk, "TRANSFER_LOG_RATIO", 0)
 def test_what_is_complete_gives_way_where_the_log_goes_on_from_it_no_more() -> None:
     world = world_of(storage=KEEPS_LITTLE)
     recorder = Recorder(world)

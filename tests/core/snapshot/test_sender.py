@@ -160,7 +160,7 @@ def test_where_the_log_goes_on_from_it_no_more_the_snapshot_of_now_is_offered() 
     assert leader.sender.oldest == 200
     (warning,) = map(str, leader.told)
     assert warning.startswith("member 2 had 0 of")
-    assert "raise storage.transfer_bytes_per_s" in warning
+    assert "free some space" in warning
 
 
 @pytest.mark.parametrize("has_asked", [False, True])
