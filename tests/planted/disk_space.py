@@ -41,6 +41,7 @@ def deletes_outrun_compaction(self: DiskBudget, slack_bytes: int) -> float:
     return math.inf
 
 
+@plants(Replica, "_would_store", part_of="deletes_outrun_compaction")  # pausing would hide it
 @plants(Replica, "_would_store")
 def follower_outruns_its_compaction(self: Replica, message: object) -> bool:
     """A follower takes the leader's log until its own disk is full."""

@@ -49,3 +49,24 @@ def test_commands_are_refused_while_the_leader_is_short_of_room_and_nothing_else
     assert short_of_memory.total() > 10, short_of_memory
     assert not refused.keys() & FREEING, refused
     assert done.keys() >= {"release", "withdraw", "delete", "unsubscribe"}, done
+
+
+@pytest.mark.parametrize("prefer_leader", [0.0, 1.0])
+def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_leader: float) -> None:
+    def starve(world) -> None:
+        """Leave the leader no space to spare for 10 s, which is five session timeouts."""
+        disk = world.leader().disk
+        disk.free_bytes = lambda: 0
+        sessions = [client.session_id for client in world.clients.values()]
+
+        def check() -> None:
+            assert world.leader().replica.router._throttle.waiting
+            assert [client.session_id for client in world.clients.values()] == sessions
+            del disk.free_bytes
+
+        world.scheduler.after(10.0, check)
+
+    options = Options(
+        duration_s=14.0, disk_bytes=640 << 10, compacts=True, prefer_leader=prefer_leader
+    )
+    simulate(options, lambda world: world.scheduler.at(3.0, starve, world))

@@ -10,7 +10,7 @@ succeed. So they wait here. The queue is bounded by what servers let their clien
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Iterable
 
 from folkmoot.core.batch import BATCH_HEADER, COMMANDS_HEADER, Group, Kind
@@ -23,7 +23,8 @@ class CommandThrottle:
     """A token bucket that serves sessions in turn, and keeps the order within each."""
 
     def __init__(self) -> None:
-        self.waiting: dict[int, deque[Group]] = {}
+        self.waiting: dict[int, OrderedDict[tuple[int, int], Group]] = {}
+        """By session, then by (first sequence, count): servers resend what is not answered."""
         self._allowance = 0.0
         """Bytes that may pass now. One frame may overdraw it, so no frame is too large."""
         self._refilled_at = -math.inf
@@ -32,21 +33,21 @@ class CommandThrottle:
         """Queue `groups`, and return what may be proposed now. Only commands ever wait."""
         if bytes_per_s == math.inf:
             waiting, self.waiting, self._refilled_at = self.waiting, {}, -math.inf
-            return [group for queue in (*waiting.values(), groups) for group in queue]
+            return [*(group for queue in waiting.values() for group in queue.values()), *groups]
         earned = (now - self._refilled_at) * bytes_per_s
         self._allowance = min(self._allowance + earned, BURST_S * bytes_per_s)
         self._refilled_at = now
         admitted, others = [], []
         for group in groups:
             if group.kind == Kind.COMMANDS:
-                session_id = COMMANDS_HEADER.unpack_from(group.payload)[0]
-                self.waiting.setdefault(session_id, deque()).append(group)
+                session_id, first, _, _ = COMMANDS_HEADER.unpack_from(group.payload)
+                self.waiting.setdefault(session_id, OrderedDict())[first, group.count] = group
             else:
                 others.append(group)
         while self.waiting and self._allowance > 0:
             session_id = next(iter(self.waiting))
             queue = self.waiting.pop(session_id)
-            admitted.append(queue.popleft())
+            admitted.append(queue.popitem(last=False)[1])
             self._allowance -= BATCH_HEADER.size + len(admitted[-1].payload)
             if queue:
                 self.waiting[session_id] = queue

@@ -30,3 +30,9 @@ def test_waiting_commands_go_first_when_the_throttle_ends():
     throttle, groups = CommandThrottle(), [delete(1, n) for n in range(1, 5)]
     assert throttle.admit(groups[:3], 1, 0.0) + throttle.admit(groups[3:], math.inf, 0.0) == groups
     assert not throttle.waiting
+
+
+def test_a_resent_frame_waits_only_once():
+    throttle = CommandThrottle()
+    throttle.admit([delete(1, 1), delete(1, 2), delete(1, 2)], 1, 0.0)
+    assert len(throttle.admit([], math.inf, 0.0)) == 1
