@@ -8,7 +8,7 @@ from unittest import mock
 
 from folkmoot.core.budget.compaction_estimate import CompactionEstimate
 from folkmoot.core.budget.disk import DiskBudget
-from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.snapshot import sender
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from tests.planted.registry import plants
@@ -37,13 +37,13 @@ def refused_snapshot_stays_pinned(self: sender.SnapshotSender, now: float, **nam
 
 @plants(DiskBudget, "_command_rate")
 def deletes_outrun_compaction(self: DiskBudget, slack_bytes: int) -> float:
-    """Deletes that free nothing fill the leader's disk."""
+    """Deletes that free nothing fill the leader's disk. Followers that paused would hide it."""
     return math.inf
 
 
-@plants(Replica, "_would_store", part_of="deletes_outrun_compaction")  # pausing would hide it
-@plants(Replica, "_would_store")
-def follower_outruns_its_compaction(self: Replica, message: object) -> bool:
+@plants(StorageMaintenance, "drops_while_paused", part_of="deletes_outrun_compaction")
+@plants(StorageMaintenance, "drops_while_paused")
+def follower_outruns_its_compaction(self: StorageMaintenance, *args: Any) -> bool:
     """A follower takes the leader's log until its own disk is full."""
     return False
 

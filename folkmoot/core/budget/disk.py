@@ -21,7 +21,7 @@ from folkmoot.core.budget.compaction_estimate import CompactionEstimate
 from folkmoot.core.budget.reserve import Reserve, margin
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.space_shortage import Supply
+from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
@@ -150,6 +150,16 @@ class DiskBudget(Reserve):
             self._has_warned = True
             events.append(NoRoomToCompact(usable_bytes, self._config.log_room_bytes))
         return events
+
+    def compaction_ended(self) -> None:
+        """Accept entries again, without waiting for the next measurement."""
+        self.must_pause_appends = False
+
+    def is_throttling(self, leader: Shortage | None) -> bool:
+        """Return whether a leader with this shortage, and the same settings, throttles commands."""
+        if leader is None or leader.supply is not Supply.DISK:
+            return False
+        return leader.free_bytes < leader.reserve_bytes - self._margin_bytes
 
     def _command_rate(self, slack_bytes: int) -> float:
         """Return the rate for commands, given the space that the log and compaction do not need.

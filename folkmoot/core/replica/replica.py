@@ -31,7 +31,6 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, RemoteProtocolError
 from folkmoot.core.identity import Identity
 from folkmoot.core.raft import Raft, Ready
-from folkmoot.core.raft.messages import Append
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.admin_requests import AdminRequests
 from folkmoot.core.replica.client_handshake import ClientHandshake
@@ -306,8 +305,8 @@ class Replica:
         """
         if frame_type < FORWARD:
             message = decode_consensus(frame_type, body)
-            # A dropped append is a lost message: the leader repeats it after a heartbeat.
-            if not (self.reserves.disk.must_pause_appends and self._would_store(message)):
+            is_paused = self.reserves.disk.must_pause_appends
+            if not (is_paused and self.storage_tasks.drops_while_paused(message, now)):
                 self.raft.step(sender, message, now)
             return
         if frame_type == FORWARD:
@@ -326,11 +325,6 @@ class Replica:
         else:
             raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
         self.timer.look()
-
-    def _would_store(self, message: object) -> bool:
-        if not isinstance(message, Append) or not message.batches:
-            return False
-        return message.prev_index <= self.raft.last_index
 
     def peer_up(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
         """A link to a member came up: what was forwarded over the old one may be lost.

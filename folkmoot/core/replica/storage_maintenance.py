@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from folkmoot.core.raft import Role
+from folkmoot.core.raft.messages import Append
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import encode_shortage
 from folkmoot.core.replica.ports import Post, StoragePort
@@ -89,6 +90,18 @@ class StorageMaintenance:
         if self._local.raft.state.role is Role.LEADER:
             return self._reserves.shortage
         return self._reserves.of_leader(self._local.raft.leader, self._local.raft.term, now)
+
+    def drops_while_paused(self, message: object, now: float) -> bool:
+        """Return whether a follower that waits for its compaction drops this consensus message.
+
+        The leader repeats a dropped append after a heartbeat. If the leader is throttled and the
+        quorum may depend on this server, a pause would save little space and stop all keep-alives.
+        """
+        last_index = self._local.raft.last_index
+        if not (isinstance(message, Append) and message.batches) or message.prev_index > last_index:
+            return False
+        may_be_needed = message.commit_index <= last_index
+        return not (may_be_needed and self._reserves.disk.is_throttling(self.shortage(now)))
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""

@@ -252,6 +252,7 @@ class CompactionPolicy:
             return
         self.index = index
         self._estimate.compacted()
+        self._budget.compaction_ended()
         self._retry_at = None
         self._may_be_unclean = True
         self._threshold = max(self._config.compaction_log_bytes, records_bytes)
