@@ -34,7 +34,7 @@ from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.replica.upkeep import Upkeep
+from folkmoot.core.replica.upkeep import Maintenance
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import ClientSession
 from folkmoot.core.session.pipeline import Pipeline
@@ -101,7 +101,7 @@ HELD_BY = {
     "Tls": "tests/transport/test_tls.py",
     "AuditTrail": "tests/e2e/test_access.py",
     "Authorizer": "tests/core/state/test_access.py",
-    "Gatekeeper": "tests/core/replica/test_gatekeeper.py",
+    "AccessControl": "tests/core/replica/test_gatekeeper.py",
     "PolicyCommands": "tests/core/state/test_access.py",
     # What never happens, or happens once: seen over time, not in one moment.
     "BackgroundTask": "tests/test_cluster.py",
@@ -130,7 +130,7 @@ HELD_BY = {
     "IncomingLinks": "tests/core/server/test_incoming_links.py",
     "OwnCluster": "tests/core/session/test_own_cluster.py",
     "EventChain": "tests/sim/checks/events.py",
-    "Standing": "tests/core/replica/test_greeting.py",
+    "MemberLifecycle": "tests/core/replica/test_greeting.py",
     "MemberChanges": "tests/core/replica/test_member_changes.py",
     "Peers": "tests/e2e/test_changing_members.py",
     "SignsOfLife": "tests/core/session/test_session_life.py",
@@ -508,8 +508,8 @@ def _(it: SortedKeys[Any]) -> None:
 # -- a server's clients ------------------------------------------------------------------------
 
 
-@holds(Upkeep)
-def _(it: Upkeep) -> None:
+@holds(Maintenance)
+def _(it: Maintenance) -> None:
     if it._timer.look_at == -math.inf:
         return  # all parts are asked in the next turn anyway
     due = it._deadline(it._local.clock())

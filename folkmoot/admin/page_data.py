@@ -86,7 +86,7 @@ def _body_fields(body: bytes) -> dict[str, str]:
 
 
 _BY_RIGHTS = ("differing", "storage", *UNNAMED)
-"""What else of a server's own answer goes by the rights of who asks (`Gatekeeper.censored`)."""
+"""What else of a server's own answer goes by the rights of who asks (`AccessControl.censored`)."""
 
 
 class Members:

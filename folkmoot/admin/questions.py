@@ -80,7 +80,7 @@ class Conversation:
 
     def may(self, action: str, name: str = EVERYTHING) -> bool:
         """Say whether something is worth offering or asking. The server still decides."""
-        return self.server.replica.gatekeeper.policy.allows(self.identity, action, name)
+        return self.server.replica.access_control.policy.allows(self.identity, action, name)
 
     async def ask(self, operation: str, *arguments: object) -> Any:
         """Return the answer to an operator's question."""
@@ -114,7 +114,7 @@ class Conversation:
 
     def audit(self, operation: str, name: str, outcome: str) -> None:
         """Record that the caller edited a resource."""
-        self.server.replica.gatekeeper.audit(
+        self.server.replica.access_control.audit(
             "admin", self._connection, operation=operation, name=name, outcome=outcome
         )
 

@@ -22,7 +22,7 @@ class Console:
     def __init__(self, node):
         self.node, self.audited = node, []
         self.headers = {"host": "localhost", "x-folkmoot-action": "1"}
-        node.server.replica.gatekeeper.record = self.audited.append
+        node.server.replica.access_control.record = self.audited.append
 
     async def request(self, method, path, body=b"", status=200, headers=None):
         sent = []

@@ -14,7 +14,7 @@ import folkmoot
 from folkmoot.admin import AdminApp, page_data
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.client.client import Client
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.timings import SLOT_S
 from folkmoot.core.state.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -203,7 +203,7 @@ async def test_nor_anything_else_that_goes_by_rights(
     with Conversation(node.server, Caller(LOCAL), 30) as talk:
         await members.look(talk)
         members._answers[""] = {**told[0], "differing": 1}
-        monkeypatch.setattr(Gatekeeper, "censored", censored)
+        monkeypatch.setattr(AccessControl, "censored", censored)
         await members.look(talk)
     assert (told[1]["differing"], told[1]["storage"]["directory"]) == (0, "hidden")
 

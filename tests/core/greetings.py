@@ -12,12 +12,14 @@ from folkmoot.transport.frame import FrameReader
 def greet(ours: Replica, theirs: Replica, expected: NodeId) -> Met | FolkmootError:
     """Say hello to a server that should be this member; return who it is, or why not."""
     try:
-        theirs.greeting.heard_hello(_body(ours.greeting.hello(expected)))
+        theirs.peer_handshake.heard_hello(_body(ours.peer_handshake.hello(expected)))
     except (RemoteProtocolError, NotAMember) as error:
-        ours.standing.refused(expected, error.code, str(error))
+        ours.lifecycle.refused(expected, error.code, str(error))
         return error
     try:
-        return ours.greeting.heard_welcome(expected, "", _body(theirs.greeting.welcome()))
+        return ours.peer_handshake.heard_welcome(
+            expected, "", _body(theirs.peer_handshake.welcome())
+        )
     except (RemoteProtocolError, NotAMember) as error:
         return error
 

@@ -227,7 +227,7 @@ class OneMember:
         self.is_up = False
         self.files.kill()
         for other in self.world.up:
-            other.replica.standing.silent(
+            other.replica.lifecycle.silent(
                 self.replica.node_id, self.desk.store.identity.directory_id
             )
 
@@ -273,7 +273,7 @@ class OneMember:
                 if not self.world.is_hostile:
                     raise
             except NotAMember as error:
-                told = self.world[one.sender].replica.standing
+                told = self.world[one.sender].replica.lifecycle
                 told.refused(NodeId(self.node_id), error.code, str(error))
         replica.turn(now)
 

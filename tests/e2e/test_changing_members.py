@@ -357,4 +357,4 @@ async def test_an_abandoned_join_is_reported_at_once(machines):
     assert 2 in machines.scopes, "it waits for as long as it is a member"
     await until(lambda: remove([first], 2))
     await until(lambda: 2 not in machines.scopes)
-    assert "the join was abandoned" in str(second.server.replica.standing.not_a_member)
+    assert "the join was abandoned" in str(second.server.replica.lifecycle.not_a_member)

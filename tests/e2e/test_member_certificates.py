@@ -85,7 +85,7 @@ class Servers:
 
     async def answer_to(self, name: str, node_id: int, claims: str = "", of: bytes = b"") -> str:
         """Greet member 1 with all that member 2 knows; return what it answers."""
-        hello = self.nodes[2].server.replica.greeting.hello(NodeId(1))
+        hello = self.nodes[2].server.replica.peer_handshake.hello(NodeId(1))
         version, role, cluster, _, told = decode(
             FrameType.HELLO, FrameReader(9999).feed(hello)[0][2]
         )
@@ -125,7 +125,7 @@ async def test_no_other_certificate_speaks_as_a_member(servers: Servers) -> None
         await transport.listen(address, impostor.on_link, frame_bytes_max=9999)
         peer = servers.nodes[1].server.peers.links[NodeId(3)]
         await until(lambda: "node/unused cannot speak as member 3" in peer.refused)
-    assert servers.nodes[1].server.replica.standing.not_a_member is None
+    assert servers.nodes[1].server.replica.lifecycle.not_a_member is None
     with pytest.raises(ConfigError, match="registered as node/c"):
         await servers.start(3, "unused")
 

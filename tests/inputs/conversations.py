@@ -146,7 +146,7 @@ def _cluster(*node_ids: int, cluster_id: bytes = CLUSTER_ID) -> Members:
 
 def _greetings() -> Iterator[bytes]:
     for cluster_id in (CLUSTER_ID, NO_CLUSTER):
-        greeting = _cluster(SENDER, cluster_id=cluster_id)[SENDER].replica.greeting
+        greeting = _cluster(SENDER, cluster_id=cluster_id)[SENDER].replica.peer_handshake
         for frame in split(greeting.hello(NodeId(1)), greeting.welcome()):
             yield pack([[cluster_id == CLUSTER_ID, *frame]])
 
@@ -158,8 +158,8 @@ def member_handshake(data: bytes) -> None:
         world = _cluster(1, cluster_id=CLUSTER_ID if is_founded else NO_CLUSTER)
         replica = world[1].replica
         if frame_type == FrameType.HELLO:
-            replica.greeting.heard_hello(body)
-        elif (met := replica.greeting.heard_welcome(SENDER, "", body)).is_up:
+            replica.peer_handshake.heard_hello(body)
+        elif (met := replica.peer_handshake.heard_welcome(SENDER, "", body)).is_up:
             replica.peer_up(SENDER, met.told)
         world.run(0.03)
 

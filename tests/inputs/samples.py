@@ -142,6 +142,6 @@ def recording() -> Recording:
         member_frames.encode_transfer(1, 2),
         member_frames.encode_shortage(1, Shortage(NodeId(2), 1, 2, Supply(1))),
         encode_snapshot(Damaged(1, bytes(16), 0)),
-        world[2].replica.greeting.change(is_drained=True),
+        world[2].replica.peer_handshake.change(is_drained=True),
     )
     return Recording([*frames.values(), *rare], world[1].files.contents(), archive)

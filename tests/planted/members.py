@@ -19,7 +19,7 @@ from folkmoot.core.raft.quorum import Quorums, committed
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
 from folkmoot.core.replica.founding import Founding, Introduction, new_identity
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.member_changes import MemberChanges
 from folkmoot.core.replica.state_comparison import StateComparison
@@ -182,8 +182,10 @@ def _taken_to_answer(*_: Any) -> bool:
 # -- disks, addresses and clusters that are mixed up -----------------------------------------------
 
 
-@plants(Greeting, "_check_member", test="test_bug_k7_an_old_member_is_refused_by_the_new_cluster")
-def clusters_not_told_apart(self: Greeting, theirs: Introduction) -> None:
+@plants(
+    PeerHandshake, "_check_member", test="test_bug_k7_an_old_member_is_refused_by_the_new_cluster"
+)
+def clusters_not_told_apart(self: PeerHandshake, theirs: Introduction) -> None:
     """Whoever has begun is welcome."""
 
 

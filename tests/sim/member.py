@@ -505,7 +505,7 @@ class Member:
     def _on_timer(self) -> None:
         if not self.is_up or self.is_paused:
             return
-        not_a_member = self.replica.standing.not_a_member
+        not_a_member = self.replica.lifecycle.not_a_member
         if not_a_member is not None and self.world.options.greets:
             self.world.sent_away(self, not_a_member)  # else it may be taken in again
             return

@@ -147,7 +147,7 @@ class Nemesis:
     def upgrade(self) -> None:
         """Start a server again with the new release; sometimes, one that has it with the old."""
         is_back = self.rng.random() < 0.2
-        ready = [one for one in self.world.up if one.replica.standing.founding is None]
+        ready = [one for one in self.world.up if one.replica.lifecycle.founding is None]
         ready = [one for one in ready if one.has_new_release == is_back]
         if ready:
             member = self.rng.choice(ready)

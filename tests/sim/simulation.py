@@ -209,7 +209,7 @@ class Simulation:
         if member is self.strangers.present:
             self.trace.count("servers sent away")
             self.strangers.leave(member)
-        elif member.replica.standing.founding is not None and self.strangers.may_be_heard:
+        elif member.replica.lifecycle.founding is not None and self.strangers.may_be_heard:
             # Its directory is new, and somebody says that it lost the old one: it is started again.
             self.trace.count("new servers misled")
             member.crash(power_cut=False)

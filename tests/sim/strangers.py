@@ -122,7 +122,7 @@ class Strangers:
         """
         world = self.world
         up = world.up
-        if any(one.replica.standing.founding is not None for one in up) or not all(
+        if any(one.replica.lifecycle.founding is not None for one in up) or not all(
             one.is_known_to(other) for one in world.members.values() for other in up
         ):
             return

@@ -14,7 +14,7 @@ from folkmoot.core.client_frames import FrameType, decode, encode
 from folkmoot.core.errors import BadCommand, FolkmootError
 from folkmoot.core.replica.client_turns import WorkMeter
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.member_requests import MemberRequests
 from folkmoot.core.replica.read_gate import ReadGate
 from folkmoot.core.replica.read_queue import PendingRead
@@ -63,7 +63,7 @@ class AdminRequests:
         self,
         parts: tuple[StatusReport, SessionRequests, MemberRequests],
         backups: Backups,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
         read_gate: ReadGate,
         meter: WorkMeter,
     ) -> None:
@@ -71,7 +71,7 @@ class AdminRequests:
             name: getattr(part, name) for part in parts for name in _OPERATIONS[type(part)].split()
         }
         self._backups = backups
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._read_gate = read_gate
         self._meter = meter
 
@@ -79,7 +79,7 @@ class AdminRequests:
         """Answer an ADMIN frame, after catching up with the log if its rights depend on that."""
         self._meter.work += ADMIN_WORK
         question = decode(FrameType.ADMIN, body)
-        if self._gatekeeper.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
+        if self._access_control.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
             read = PendingRead(connection, 0, 0, 0, 0, body, 0, is_question=True)
             self._read_gate.make_room_for(read)
             self._read_gate.when_current(read)
@@ -96,14 +96,18 @@ class AdminRequests:
             connection.put(frame)
 
         backups = self._backups.operations
-        gatekeeper, action = self._gatekeeper, action_of(operation)
+        access_control, action = self._access_control, action_of(operation)
         is_repeated = operation in backups and self._backups.is_saving(connection)
         try:
-            gatekeeper.check_question(connection, operation, action, arguments)
+            access_control.check_question(connection, operation, action, arguments)
             if operation in ADMIN_OPERATIONS:
                 ADMIN_OPERATIONS[operation].check(arguments)
                 result = self._handlers[operation](now, *arguments)
-                reply(gatekeeper.censored(connection, result) if operation in _CENSORED else result)
+                reply(
+                    access_control.censored(connection, result)
+                    if operation in _CENSORED
+                    else result
+                )
             elif operation in backups:
                 backups[operation](connection, arguments, reply, now)
             else:
@@ -111,7 +115,7 @@ class AdminRequests:
                 raise BadCommand(f"no such operation: {operation!r}; known are {known}")
             if action == "admin" and operation not in _UNAUDITED and not is_repeated:
                 numbers = [one for one in arguments if isinstance(one, int)]
-                gatekeeper.audit("admin", connection, operation=operation, arguments=numbers)
+                access_control.audit("admin", connection, operation=operation, arguments=numbers)
         except FolkmootError as error:
             text = Exception.__str__(error)
             connection.send(FrameType.ADMIN_RESULT, request_id, error.code, text)

@@ -12,10 +12,10 @@ from folkmoot.core.errors import OtherCluster, RemoteProtocolError, Unavailable
 from folkmoot.core.replica.client_turns import GREETING_WORK, WorkMeter
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.gatekeeper import Gatekeeper
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.gatekeeper import AccessControl
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.local_member import LocalMember
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 
 
 class ClientHandshake:
@@ -25,16 +25,16 @@ class ClientHandshake:
         self,
         local: LocalMember,
         table: ConnectionTable,
-        standing: Standing,
-        greeting: Greeting,
-        gatekeeper: Gatekeeper,
+        lifecycle: MemberLifecycle,
+        peer_handshake: PeerHandshake,
+        access_control: AccessControl,
         meter: WorkMeter,
     ) -> None:
         self._local = local
         self._table = table
-        self._standing = standing
-        self._greeting = greeting
-        self._gatekeeper = gatekeeper
+        self._lifecycle = lifecycle
+        self._peer_handshake = peer_handshake
+        self._access_control = access_control
         self._meter = meter
         self._welcome: tuple[tuple[object, ...], bytes] = ((), b"")
         """The last WELCOME, and what it was made of: mostly it is the same for all."""
@@ -52,10 +52,12 @@ class ClientHandshake:
                 f"role {role!r} on the listener for clients; members connect to the peer address"
             )
         if not connection.greeted:
-            self._gatekeeper.identify(connection, told.get("token") if type(told) is dict else 0)
-        succeeds = self._standing.succeeds  # their clients go on here, with a new session
-        if cluster_id not in (b"", self._standing.cluster_id, *succeeds):
-            if not self._standing.cluster_id:  # it may yet turn out to be the client's
+            self._access_control.identify(
+                connection, told.get("token") if type(told) is dict else 0
+            )
+        succeeds = self._lifecycle.succeeds  # their clients go on here, with a new session
+        if cluster_id not in (b"", self._lifecycle.cluster_id, *succeeds):
+            if not self._lifecycle.cluster_id:  # it may yet turn out to be the client's
                 raise Unavailable("this server's cluster has not begun yet")
             raise OtherCluster(
                 f"the client belongs to cluster {cluster_id.hex()}, "
@@ -70,25 +72,25 @@ class ClientHandshake:
     def _welcome_frame(self) -> bytes:
         # To the power of two above, so that few frames differ.
         sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
-        leader, others = self._greeting.leader_fields(), self._others()
-        made_of = (self._standing.cluster_id, *leader, sessions, others)
+        leader, others = self._peer_handshake.leader_fields(), self._others()
+        made_of = (self._lifecycle.cluster_id, *leader, sessions, others)
         if self._welcome[0] != made_of:
             limits = limits_for_clients(self._local.config.limits) | {
                 "cluster": self._local.config.cluster,
                 "members": others,
-                "succeeds": self._standing.succeeds,
+                "succeeds": self._lifecycle.succeeds,
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
                 CODEC_KEY: True,
             }
-            fields = (PROTOCOL_VERSION, self._standing.cluster_id, self._local.node_id)
+            fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)
             self._welcome = (made_of, frame)
         return self._welcome[1]
 
     def _others(self) -> list[str]:
         """Where clients reach the other members."""
-        members = sorted(self._greeting.members().items())
+        members = sorted(self._peer_handshake.members().items())
         return [one.client_address for node_id, one in members if node_id != self._local.node_id]
 
     def members_changed(self) -> None:
@@ -102,7 +104,7 @@ class ClientHandshake:
         """Tell all clients who leads. Those who wait for their session hear it with that: a write
         less for each of the thousands that come when a leader has died.
         """
-        frame = encode(FrameType.LEADER, *self._greeting.leader_fields())
+        frame = encode(FrameType.LEADER, *self._peer_handshake.leader_fields())
         for connection in self._table.connections:
             if connection.is_resuming:
                 connection.later = frame

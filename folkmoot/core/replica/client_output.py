@@ -20,7 +20,7 @@ from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.read_queue import PendingRead, Query, ReadQueue
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
@@ -54,7 +54,7 @@ class ClientOutput:
         local: LocalMember,
         table: ConnectionTable,
         reads: ReadQueue,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
         memory: MemoryBudget,
         timings: Timings,
         on_current: Callable[[PendingRead], None],
@@ -62,7 +62,7 @@ class ClientOutput:
         self._local = local
         self._table = table
         self._reads = reads
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._memory = memory
         self._timings = timings
         self._on_current = on_current
@@ -145,7 +145,7 @@ class ClientOutput:
         read = connection.due_reads[0]
         query: Query = multiplexer.query
         if connection.identity:
-            query = partial(self._gatekeeper.query, connection)
+            query = partial(self._access_control.query, connection)
         timings, began = self._timings, self._local.clock()
         frame = read.next_frame(query, multiplexer.index, self._look_at_clock)
         now = self._local.clock()
@@ -180,7 +180,7 @@ class ClientOutput:
         for read in due:
             if read.connection not in self._table.connections:
                 continue  # its client has left
-            self._gatekeeper.is_current = True  # until then all reads were linearizable
+            self._access_control.is_current = True  # until then all reads were linearizable
             if read.is_question or read.resume is not None:
                 reads.done(read)
                 self._on_current(read)

@@ -15,7 +15,7 @@ from folkmoot.core.replica.client_output import ClientOutput
 from folkmoot.core.replica.client_turns import GREETING_WORK, WorkMeter
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.read_gate import ReadGate
@@ -43,7 +43,7 @@ class ClientSessions:
         table: ConnectionTable,
         outstanding: OutstandingCommands,
         router: Router,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
         read_gate: ReadGate,
         answers: ClientOutput,
         meter: WorkMeter,
@@ -53,7 +53,7 @@ class ClientSessions:
         self._table = table
         self._outstanding = outstanding
         self._router = router
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._read_gate = read_gate
         self._answers = answers
         self._meter = meter
@@ -66,7 +66,7 @@ class ClientSessions:
         """Route an OPEN_SESSION frame to the log."""
         secret, timeout_ms, name = decode(FrameType.OPEN_SESSION, body)
         _check_secret(secret)
-        self._gatekeeper.check_client(connection)
+        self._access_control.check_client(connection)
         self._check_drained()
         if connection.has_session:
             raise RemoteProtocolError("OPEN_SESSION on a connection that has a session")
@@ -91,7 +91,7 @@ class ClientSessions:
         self._meter.work += GREETING_WORK
         session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
         _check_secret(secret)
-        self._gatekeeper.check_client(connection)
+        self._access_control.check_client(connection)
         self._check_drained()
         if connection.has_session:
             raise RemoteProtocolError("RESUME_SESSION on a connection that has a session")
@@ -200,10 +200,10 @@ class ClientSessions:
             return
         session = self._local.multiplexer.sessions.get(opened.session_id)
         if session is not None and not session.is_of(connection.identity, connection.token_hash):
-            self._gatekeeper.audit(DENIED, connection, operation="open a session")
+            self._access_control.audit(DENIED, connection, operation="open a session")
             self._table.refuse(connection, PermissionDenied("this secret is another identity's"))
             return
-        self._gatekeeper.is_current = True
+        self._access_control.is_current = True
         # One that was opened before may have ended in the same batch: the client hears so next.
         sequence = 0 if session is None else session.sequence
         delivery = None if session is None else SessionDelivery(session, sequence + 1, 0)

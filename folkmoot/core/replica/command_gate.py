@@ -33,7 +33,7 @@ from folkmoot.core.replica.admission import admitted, wrong_codecs
 from folkmoot.core.replica.client_turns import WorkMeter
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
@@ -54,7 +54,7 @@ class CommandGate:
         local: LocalMember,
         table: ConnectionTable,
         outstanding: OutstandingCommands,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
         member_types: MemberTypes,
         read_gate: ReadGate,
         shortage: Callable[[float], Shortage | None],
@@ -63,7 +63,7 @@ class CommandGate:
         self._local = local
         self._table = table
         self._outstanding = outstanding
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._member_types = member_types
         self._read_gate = read_gate
         self._shortage = shortage
@@ -94,7 +94,7 @@ class CommandGate:
                 return
         group = Group(Kind.COMMANDS, count, body, operations)
         if self._local.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
-            group = self._gatekeeper.sift(connection, group, now)
+            group = self._access_control.sift(connection, group, now)
         group = admitted(group, self._local.multiplexer, self._member_types)
         if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
             state = self._local.multiplexer
@@ -119,8 +119,8 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
-        if self._gatekeeper.record is not None:
-            self._gatekeeper.audit_commands(connection, group)
+        if self._access_control.record is not None:
+            self._access_control.audit_commands(connection, group)
         outstanding.add_commands(session_id, group, now)
 
     def look_at_held(self, now: float) -> None:

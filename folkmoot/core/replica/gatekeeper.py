@@ -60,7 +60,7 @@ _REASON_MAX = 300
 """Characters of an error in a marker."""
 
 
-class Gatekeeper:
+class AccessControl:
     """The access control of one server.
 
     - A connection that has said hello with a token is closed when that is revoked or ends.

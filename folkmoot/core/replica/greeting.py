@@ -30,7 +30,7 @@ from folkmoot.core.replica.founding import Introduction
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import INFO
 from folkmoot.core.replica.speakers import Speakers
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable
@@ -54,13 +54,13 @@ class Met:
     """Why the link must close all the same: it wanted to speak to another member."""
 
 
-class Greeting:
+class PeerHandshake:
     """What this server says of itself, and what the others have said."""
 
-    def __init__(self, local: LocalMember, standing: Standing) -> None:
+    def __init__(self, local: LocalMember, lifecycle: MemberLifecycle) -> None:
         self._local = local
-        self._standing = standing
-        identity = self._standing.identity
+        self._lifecycle = lifecycle
+        identity = self._lifecycle.identity
         config, own = self._local.config, self._local.config.member()
         self.own = MemberInfo(
             own.peer_address,
@@ -92,20 +92,20 @@ class Greeting:
 
     def hello(self, to: NodeId) -> bytes:
         """Return the first frame to another member."""
-        own = self._standing.identity
+        own = self._lifecycle.identity
         told = {"to": int(to), **self._introduction()}
         return encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", own.cluster_id, own.node_id, told)
 
     def welcome(self) -> bytes:
         """Return the answer to HELLO, with what this server can do."""
-        own = self._standing.identity
+        own = self._lifecycle.identity
         told = self._introduction() | self._local.multiplexer.directory.machines()
         told["limits"] = replicated_limits(self._local.config.limits)
         who = PROTOCOL_VERSION, own.cluster_id, own.node_id
         return encode(FrameType.WELCOME, *who, *self.leader_fields(), told)
 
     def _introduction(self) -> dict[str, Any]:
-        said = Introduction.of(self._standing.identity)
+        said = Introduction.of(self._lifecycle.identity)
         return {
             "info": self.own.encode(),
             "is_founded": said.is_founded,
@@ -124,7 +124,7 @@ class Greeting:
         """
         version, role, cluster_id, node_id, told = decode(FrameType.HELLO, body)
         self._check_version(node_id, version)
-        own = self._standing.identity.node_id
+        own = self._lifecycle.identity.node_id
         if role != "peer" or type(told) is not dict:
             raise RemoteProtocolError(
                 f"this is the peer port, which does not accept role {role!r}; clients connect to "
@@ -147,14 +147,14 @@ class Greeting:
         It says where the sender is: so the two find each other although both have moved.
         """
         info, theirs = _introduced(node_id, cluster_id, told)
-        own = self._standing.identity
+        own = self._lifecycle.identity
         text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
         refusal = f"{text}: an address is wrong, or it was refused there and tries the others"
         if own.is_founded and theirs.is_founded and node_id != own.node_id:
             self._check_member(theirs)
             return Met(theirs.node_id, info, False, told, refusal)
         if not own.is_founded:
-            self._standing.claimed(theirs, wanted)
+            self._lifecycle.claimed(theirs, wanted)
         raise RemoteProtocolError(refusal)
 
     def heard_welcome(
@@ -181,7 +181,7 @@ class Greeting:
         info, theirs = _introduced(node_id, cluster_id, told)
         if info.certificate != identity:
             raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
-        if cluster_id != self._standing.cluster_id:
+        if cluster_id != self._lifecycle.cluster_id:
             if self._local.raft.committed_configuration.is_retired(identity):
                 raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
             return  # the two do not come to speak, and `_meet` says why
@@ -207,7 +207,8 @@ class Greeting:
             raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
         if present.is_retired(identity):
             raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
-        # Who has a leader learns of new members from it. A lone voter: see `Standing.outgrown`.
+        # Who has a leader learns of new members from it. A lone voter: see
+        # `MemberLifecycle.outgrown`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
         if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
@@ -233,10 +234,10 @@ class Greeting:
     def _meet(self, node_id: int, cluster_id: bytes, told: Mapping[str, Any]) -> Met:
         """Judge who it is."""
         info, theirs = _introduced(node_id, cluster_id, told)
-        own = self._standing.identity
+        own = self._lifecycle.identity
         if node_id == own.node_id:
             raise RemoteProtocolError(f"{node_id} at {info.peer_address} is no other member")
-        if theirs.cluster_id in self._standing.succeeds:
+        if theirs.cluster_id in self._lifecycle.succeeds:
             raise NotAMember(
                 f"cluster {theirs.cluster_id.hex()} lost its majority and was replaced (folkmoot "
                 f"recover): move the data of member {node_id} aside, as it may hold writes that "
@@ -245,7 +246,7 @@ class Greeting:
         if own.is_founded and theirs.is_founded:
             self._check_member(theirs)
         elif not own.is_founded:
-            self._standing.take_part(theirs)
+            self._lifecycle.take_part(theirs)
         elif theirs.cluster_id != own.cluster_id and not self._is_known(theirs):
             raise NotAMember(_new_directory(theirs.node_id, own.cluster_id))
         return Met(theirs.node_id, info, own.is_founded and theirs.is_founded, told)
@@ -259,7 +260,7 @@ class Greeting:
 
     def _check_member(self, theirs: Introduction) -> None:
         """Refuse who is of another cluster, or no member of this one any more."""
-        own, raft = self._standing.identity, self._local.raft
+        own, raft = self._lifecycle.identity, self._local.raft
         node_id, present = theirs.node_id, raft.configuration
         if theirs.cluster_id != own.cluster_id:
             raise RemoteProtocolError(
@@ -268,7 +269,7 @@ class Greeting:
             )
         known = present.members.get(node_id)
         if present.is_alone(own.node_id) and node_id > present.last_id:
-            self._standing.outgrown(node_id)
+            self._lifecycle.outgrown(node_id)
         if present.has_left(node_id) and present.index <= raft.commit_index:
             raise NotAMember(f"member {node_id} has been removed from this cluster")
         if known is not None and known.directory_id not in (b"", theirs.directory_id):
@@ -284,7 +285,7 @@ class Greeting:
         """The link has ended on which a member said hello."""
         if met.is_up:
             self.speakers.silent(met.node_id)
-        self._standing.silent(met.node_id, met.info.directory_id)
+        self._lifecycle.silent(met.node_id, met.info.directory_id)
 
     def change(self, *, is_drained: bool) -> bytes:
         """Say something else of this server from now on; return the frame that tells the others."""

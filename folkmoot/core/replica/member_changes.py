@@ -35,10 +35,10 @@ from folkmoot.core.errors import (
 from folkmoot.core.levels import Calls, Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.machine_versions import MemberTypes
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
@@ -90,14 +90,14 @@ class MemberChanges:
     def __init__(
         self,
         local: LocalMember,
-        standing: Standing,
-        greeting: Greeting,
+        lifecycle: MemberLifecycle,
+        peer_handshake: PeerHandshake,
         member_types: MemberTypes,
         sender: SnapshotSender,
     ) -> None:
         self._local = local
-        self._standing = standing
-        self._greeting = greeting
+        self._lifecycle = lifecycle
+        self._peer_handshake = peer_handshake
         self._member_types = member_types
         self._sender = sender
         self.news: deque[tuple[int, int, str]] = deque(maxlen=NEWS_MAX)
@@ -158,7 +158,7 @@ class MemberChanges:
 
     def _follow_told(self, now: float) -> bool:
         """Have the configuration say of members what they say of themselves."""
-        present, said = self._local.raft.configuration, self._greeting.members()
+        present, said = self._local.raft.configuration, self._peer_handshake.members()
         if said == present.members:
             return False
         moved = [
@@ -291,7 +291,7 @@ class MemberChanges:
         """Take a newcomer in. Asked again and again, until the answer is not None: then the entry
         that names it is committed. `levels` and `calls` are what it knows.
         """
-        self._greeting.check_leader()
+        self._peer_handshake.check_leader()
         present = self._local.raft.configuration
         lacks = self.lacking(levels, calls)
         if lacks:
@@ -354,11 +354,11 @@ class MemberChanges:
         """Return what a newcomer's data directory begins with."""
         return {
             "node_id": node_id,
-            "cluster_id": self._standing.cluster_id,
+            "cluster_id": self._lifecycle.cluster_id,
             "cluster": self._local.config.cluster,
             "limits": replicated_limits(self._local.config.limits),
-            "levels": dict(self._standing.first_levels()),
-            "succeeds": self._standing.succeeds,
+            "levels": dict(self._lifecycle.first_levels()),
+            "succeeds": self._lifecycle.succeeds,
         }
 
     def lacking(self, levels: Levels, calls: Calls) -> str:
@@ -429,7 +429,7 @@ class MemberChanges:
 
     def _known(self, node_id: int) -> Configuration:
         """Return the configuration in force. Raises where it has no such member."""
-        self._greeting.check_leader()
+        self._peer_handshake.check_leader()
         present = self._local.raft.configuration
         if node_id not in present.members:
             raise BadCommand(f"there is no member {node_id}: members are {sorted(present.members)}")

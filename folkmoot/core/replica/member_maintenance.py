@@ -13,7 +13,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.member_changes import MemberChanges
 from folkmoot.core.replica.ports import PeerPort
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 
 
 class MemberMaintenance:
@@ -22,14 +22,14 @@ class MemberMaintenance:
     def __init__(
         self,
         local: LocalMember,
-        standing: Standing,
+        lifecycle: MemberLifecycle,
         member_changes: MemberChanges,
         member_types: MemberTypes,
         peers: PeerPort,
         on_changed: Callable[[], None],
     ) -> None:
         self._local = local
-        self._standing = standing
+        self._lifecycle = lifecycle
         self._member_changes = member_changes
         self._member_types = member_types
         self._peers = peers
@@ -51,12 +51,12 @@ class MemberMaintenance:
 
     def deadline(self) -> float:
         """Return when `turn` is next due. A leader runs at each heartbeat anyway."""
-        due = self._standing.deadline()
+        due = self._lifecycle.deadline()
         return due if self._local.raft.role is Role.LEADER else min(due, self._due_at)
 
     def _follow(self, now: float) -> None:
         """Go on with founding the cluster, or follow its members: they have changed."""
-        raft, standing, node_id = self._local.raft, self._standing, self._local.node_id
+        raft, lifecycle, node_id = self._local.raft, self._lifecycle, self._local.node_id
         present = raft.configuration
         if present is not self._followed or self.is_waiting:
             self._member_types.follow(node_id, present, raft.committed_configuration)
@@ -65,16 +65,16 @@ class MemberMaintenance:
             self._peers.follow(present)
             if not present.is_joint:
                 self._on_changed()
-        standing.turn(now)
+        lifecycle.turn(now)
         self._member_changes.turn(now)
         is_committed = present.index <= raft.commit_index
         if present.has_left(node_id) and is_committed and raft.role is not Role.LEADER:
-            standing.has_left(present)
+            lifecycle.has_left(present)
         # An embedded server is upgraded with its program, whose first command may need a new level.
         is_starting = (
             len(present.members) == 1 and self._local.multiplexer.index <= self._begun_with
         )
-        self.is_waiting = standing.founding is not None or not is_committed or is_starting
+        self.is_waiting = lifecycle.founding is not None or not is_committed or is_starting
         # A leader is called at each heartbeat anyway, and no turn is to be due just beside that.
         timing, leads = self._local.config.raft, raft.role is Role.LEADER
         self._due_at = now + (timing.heartbeat_s / 2 if leads else timing.election_timeout_s)

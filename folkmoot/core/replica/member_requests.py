@@ -12,7 +12,7 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_changes import TRANSFER_REST, MemberChanges, MemberNews
 from folkmoot.core.replica.member_frames import encode_transfer
@@ -35,13 +35,13 @@ class MemberRequests:
         self,
         local: LocalMember,
         table: ConnectionTable,
-        greeting: Greeting,
+        peer_handshake: PeerHandshake,
         member_changes: MemberChanges,
         post: Post,
     ) -> None:
         self._local = local
         self._table = table
-        self._greeting = greeting
+        self._peer_handshake = peer_handshake
         self._member_changes = member_changes
         self._post = post
 
@@ -114,7 +114,7 @@ class MemberRequests:
         ask: so the next transfer is refused with Overloaded for a while. (A server that stops does
         not ask.)
         """
-        self._greeting.check_leader()
+        self._peer_handshake.check_leader()
         voters = self._local.raft.configuration.voters
         if node_id and node_id not in voters:
             raise BadCommand(f"member {node_id} is no voter; voters are {sorted(voters)}")
@@ -150,20 +150,20 @@ class MemberRequests:
         is_drained: bool,
     ) -> dict[str, object]:
         """Have this server neither lead nor carry sessions, or let it again; tell what is left."""
-        if is_drained and not self._greeting.own.is_drained:
+        if is_drained and not self._peer_handshake.own.is_drained:
             self._local.trace(
                 MemberNews("this server is drained: it takes no sessions, and does not lead")
             )
-        if is_drained != self._greeting.own.is_drained:
+        if is_drained != self._peer_handshake.own.is_drained:
             self.set_drained(is_drained=is_drained)
         if is_drained:
             self._table.send_away(DRAINED_MAX)
-        leader, _ = self._greeting.leader_fields()
+        leader, _ = self._peer_handshake.leader_fields()
         return {"sessions": len(self._table.by_session), "leads": leader == self._local.node_id}
 
     def set_drained(self, *, is_drained: bool) -> None:
         """Take no sessions any more, and lead only where no other can; or do so again."""
-        frame = self._greeting.change(is_drained=is_drained)
+        frame = self._peer_handshake.change(is_drained=is_drained)
         for node_id in self._local.raft.configuration.members:
             if node_id != self._local.node_id:
                 self._post(node_id, frame)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_changes import MemberChanges
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.types import NodeId
 
@@ -21,24 +21,24 @@ class MemberStatus:
     def __init__(
         self,
         local: LocalMember,
-        standing: Standing,
-        greeting: Greeting,
+        lifecycle: MemberLifecycle,
+        peer_handshake: PeerHandshake,
         member_changes: MemberChanges,
         sender: SnapshotSender,
     ) -> None:
         self._local = local
-        self._standing = standing
-        self._greeting = greeting
+        self._lifecycle = lifecycle
+        self._peer_handshake = peer_handshake
         self._member_changes = member_changes
         self._sender = sender
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""
-        leader, leader_address = self._greeting.leader_fields()
+        leader, leader_address = self._peer_handshake.leader_fields()
         return {
-            "cluster_id": self._standing.cluster_id.hex(),
-            "succeeds": [one.hex() for one in self._standing.succeeds],
-            "drained": self._greeting.own.is_drained,
+            "cluster_id": self._lifecycle.cluster_id.hex(),
+            "succeeds": [one.hex() for one in self._lifecycle.succeeds],
+            "drained": self._peer_handshake.own.is_drained,
             "leader": leader or None,
             "leader_address": leader_address or None,
             "members": self._members(self._sender.status()),
@@ -49,7 +49,7 @@ class MemberStatus:
         """Each member, with what a leader knows of it; `sending` are snapshots under way."""
         raft = self._local.raft
         progress = raft.status().get("progress", {})
-        members, said = [], self._greeting.members()
+        members, said = [], self._peer_handshake.members()
         for node_id, info in sorted(raft.configuration.members.items()):
             known = progress.get(node_id, {})
             is_self = node_id == self._local.node_id
@@ -74,7 +74,7 @@ class MemberStatus:
 
     def _configuration(self) -> dict[str, object]:
         """Which entry said last who the members are, and what became of changes."""
-        raft, waiting = self._local.raft, self._standing.waiting()
+        raft, waiting = self._local.raft, self._lifecycle.waiting()
         present = raft.configuration
         return {
             "index": present.index,

@@ -20,7 +20,7 @@ from folkmoot.core.errors import FolkmootError, Overloaded, RemoteProtocolError
 from folkmoot.core.replica.client_turns import WorkMeter
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.state.policy import LOCAL
@@ -41,13 +41,13 @@ class ReadGate:
         local: LocalMember,
         table: ConnectionTable,
         reads: ReadQueue,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
         meter: WorkMeter,
     ) -> None:
         self._local = local
         self._table = table
         self._reads = reads
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._meter = meter
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -74,12 +74,12 @@ class ReadGate:
         read.arrived_at = now
         overload: FolkmootError | None = self._reads.overload(read, limits)
         if connection.identity not in ("", LOCAL):
-            gatekeeper = self._gatekeeper
-            gatekeeper.check_client(connection)
-            if gatekeeper.must_catch_up(connection):
+            access_control = self._access_control
+            access_control.check_client(connection)
+            if access_control.must_catch_up(connection):
                 level = Consistency.LINEARIZABLE
             if overload is None and operations != _DOES_IT_SERVE:
-                overload = gatekeeper.spend(connection, count, now)
+                overload = access_control.spend(connection, count, now)
         if overload is not None:
             if connection.link.is_full:
                 raise overload  # it does not read its answers: the refusal would wait, too

@@ -42,8 +42,8 @@ from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.core.replica.connection import ClientConnection
 from folkmoot.core.replica.connection_table import ConnectionTable
 from folkmoot.core.replica.fault_reporter import FaultReporter
-from folkmoot.core.replica.gatekeeper import Gatekeeper
-from folkmoot.core.replica.greeting import Greeting
+from folkmoot.core.replica.gatekeeper import AccessControl
+from folkmoot.core.replica.greeting import PeerHandshake
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.machine_versions import MemberTypes
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
@@ -72,12 +72,12 @@ from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.session_listing import SessionRequests
 from folkmoot.core.replica.space_monitor import SpaceMonitor
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 from folkmoot.core.replica.state_comparison import StateComparison
 from folkmoot.core.replica.status import StatusReport
 from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
-from folkmoot.core.replica.upkeep import Upkeep
+from folkmoot.core.replica.upkeep import Maintenance
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
 from folkmoot.core.snapshot.snapshots import Snapshots
@@ -169,18 +169,20 @@ class Replica:
 
     def _create_membership(self, identity: Identity) -> None:
         local, table = self.local, self.table
-        self.standing = Standing(local, identity, self.storage, self.peers, table.cluster_begun)
-        self.greeting = Greeting(local, self.standing)
+        self.lifecycle = MemberLifecycle(
+            local, identity, self.storage, self.peers, table.cluster_begun
+        )
+        self.peer_handshake = PeerHandshake(local, self.lifecycle)
         self.member_changes = MemberChanges(
-            local, self.standing, self.greeting, self.member_types, self.snapshots.sender
+            local, self.lifecycle, self.peer_handshake, self.member_types, self.snapshots.sender
         )
         self.member_requests = MemberRequests(
-            local, table, self.greeting, self.member_changes, self.post
+            local, table, self.peer_handshake, self.member_changes, self.post
         )
 
     def _create_client_side(self) -> None:
         local, table, outstanding, meter = self.local, self.table, self.outstanding, WorkMeter()
-        self.gatekeeper = access = Gatekeeper(local, table, self.counts)
+        self.access_control = access = AccessControl(local, table, self.counts)
         backlog = Backlog(local, table, outstanding, meter)
         read_gate = ReadGate(local, table, self.reads, access, meter)
         answers = ClientOutput(
@@ -197,7 +199,7 @@ class Replica:
             local, table, outstanding, access, self.member_types, read_gate, shortage, meter
         )
         self.client_handshake = ClientHandshake(
-            local, table, self.standing, self.greeting, access, meter
+            local, table, self.lifecycle, self.peer_handshake, access, meter
         )
         self.sessions = sessions = ClientSessions(
             local,
@@ -227,7 +229,7 @@ class Replica:
     def _create_admin(self, read_gate: ReadGate, meter: WorkMeter) -> AdminRequests:
         local, snapshots = self.local, self.snapshots
         members = MemberStatus(
-            local, self.standing, self.greeting, self.member_changes, snapshots.sender
+            local, self.lifecycle, self.peer_handshake, self.member_changes, snapshots.sender
         )
         sections = [
             one.status for one in (members, self.comparison, self.table, self.storage_tasks)
@@ -237,16 +239,16 @@ class Replica:
         )
         self.session_requests = SessionRequests(local, self.outstanding, meter)
         parts = self.report, self.session_requests, self.member_requests
-        return AdminRequests(parts, snapshots.backups, self.gatekeeper, read_gate, meter)
+        return AdminRequests(parts, snapshots.backups, self.access_control, read_gate, meter)
 
     def _create_maintenance(self) -> None:
         local, on_changed = self.local, self.client_handshake.members_changed
         members = MemberMaintenance(
-            local, self.standing, self.member_changes, self.member_types, self.peers, on_changed
+            local, self.lifecycle, self.member_changes, self.member_types, self.peers, on_changed
         )
         faults = FaultReporter(local, self.findings, self.outstanding)
         self.router.is_unsettled = faults.is_unsettled
-        self.upkeep = Upkeep(
+        self.maintenance = Maintenance(
             local,
             self.timer,
             members,
@@ -254,7 +256,7 @@ class Replica:
             faults,
             self.router,
             self.gate,
-            self.gatekeeper,
+            self.access_control,
         )
 
     def _continue_request(self, read: PendingRead) -> None:
@@ -289,12 +291,12 @@ class Replica:
     @property
     def cluster_id(self) -> bytes:
         """What guards every connection; empty while the cluster has not begun."""
-        return self.standing.cluster_id
+        return self.lifecycle.cluster_id
 
     @property
     def is_drained(self) -> bool:
         """Whether an operator wants it to serve no clients and not to lead."""
-        return self.greeting.own.is_drained
+        return self.peer_handshake.own.is_drained
 
     # inputs
 
@@ -315,7 +317,7 @@ class Replica:
         if frame_type == SHORTAGE:
             self.reserves.heard(*decode_shortage(sender, body), now)
         elif frame_type == INFO:
-            self.greeting.heard_info(sender, body)
+            self.peer_handshake.heard_info(sender, body)
         elif frame_type == TRANSFER:
             self.member_requests.transfer_requested(now, *decode_transfer(body))
         elif frame_type == DIGESTS:
@@ -334,14 +336,14 @@ class Replica:
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
         self.router.peer_up(node_id)
         self.reserves.peer_up()
-        if self.greeting.members() != self.raft.configuration.members:
+        if self.peer_handshake.members() != self.raft.configuration.members:
             self.client_handshake.members_changed()
         self.timer.look()
 
     def peer_down(self, node_id: NodeId) -> None:
         """The link to a member is down."""
         self.member_types.left(node_id)
-        self.greeting.lost(node_id)
+        self.peer_handshake.lost(node_id)
         self.timer.look()
 
     def durable(self, number: int, now: float) -> None:
@@ -365,17 +367,17 @@ class Replica:
     def turn(self, now: float) -> None:
         """Do everything that the inputs since the last turn call for.
 
-        What is not about operations costs an ordinary turn nothing: see `Upkeep`.
+        What is not about operations costs an ordinary turn nothing: see `Maintenance`.
         """
         self.counts.turns += 1
         self._is_syncing = False
-        clients, upkeep, state = self.clients, self.upkeep, self.raft.state
+        clients, maintenance, state = self.clients, self.maintenance, self.raft.state
         if clients.backlog.waiting:
             clients.backlog.turn(now, clients.frames)
         is_look = now >= self.timer.look_at
         if is_look:
             self.router.notice_stall(now, now - self.due_at)
-            upkeep.before(now)
+            maintenance.before(now)
         if is_look or self.router.is_due:
             self._route(now, is_look=is_look)
         if self.reads.unconfirmed and state.leader is not None:
@@ -384,7 +386,7 @@ class Replica:
             self._tell_leader(now)
         self._pass_on(now)
         if is_look:
-            upkeep.after(now, self.applicable)
+            maintenance.after(now, self.applicable)
             if self._outbox:
                 self._flush_peers()
             if clients.answers.unflushed:
@@ -406,7 +408,7 @@ class Replica:
         # The leader waits for the sync: what no client waits for, `settle` applies behind that.
         if (is_waited_for or not self._is_syncing) and self._is_behind_log:
             self._apply_committed(now)
-            if self.upkeep.awaits_office and self.raft.is_leader_ready:
+            if self.maintenance.awaits_office and self.raft.is_leader_ready:
                 self.timer.look()  # what has waited for that can be proposed
         if answers.ready or answers.unflushed or (reads.count and reads.are_near):
             answers.turn()
@@ -496,7 +498,7 @@ class Replica:
         """Apply what is committed and durable here, at most so much that the turn stays short."""
         commit_index, begin = self.applicable, self.local.multiplexer.index
         applied_bytes, ends_at = 0, now + APPLY_S
-        compacting, upkeep, is_late = self.compacting, self.upkeep, False
+        compacting, maintenance, is_late = self.compacting, self.maintenance, False
         log, applied_at = self.raft.state.log, now
         while self.local.multiplexer.index < commit_index and not is_late:
             next_one = log.get(self.local.multiplexer.index + 1)
@@ -527,7 +529,7 @@ class Replica:
                 if compacting.applied(len(batch.data)):
                     self.storage_tasks.is_compacting = True
                     self.timer.look()
-                if self.local.multiplexer.is_pressing or upkeep.awaits_deadline:
+                if self.local.multiplexer.is_pressing or maintenance.awaits_deadline:
                     self.timer.look()
             self.raft.applied(self.local.multiplexer.index)
 
@@ -554,7 +556,7 @@ class Replica:
     def _tell(self, applied: Applied, now: float) -> None:
         sessions = self.sessions
         if applied.audited:
-            self.gatekeeper.applied(applied.audited)
+            self.access_control.applied(applied.audited)
         for results in applied.results:
             if results.untaken is not None:
                 self.timer.look()
@@ -575,7 +577,7 @@ class Replica:
         for kept in applied.kept:
             sessions.kept(kept)
         if applied.failed or applied.found:
-            self.upkeep.compare(applied)
+            self.maintenance.compare(applied)
         for ended in applied.ended:
             self.router.forget(ended.session_id)
             sessions.session_ended(ended)

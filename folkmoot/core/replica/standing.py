@@ -62,7 +62,7 @@ class ClusterFounded(TraceEvent):
         return f"all initial members have started: this is cluster {self.cluster_id.hex()}"
 
 
-class Standing:
+class MemberLifecycle:
     """One server's part.
 
     - `identity` is what is stored; nothing is told of what is not.

@@ -14,7 +14,7 @@ import math
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.command_gate import CommandGate
 from folkmoot.core.replica.fault_reporter import FaultReporter
-from folkmoot.core.replica.gatekeeper import Gatekeeper
+from folkmoot.core.replica.gatekeeper import AccessControl
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.member_maintenance import MemberMaintenance
@@ -23,7 +23,7 @@ from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.state.apply_results import Applied
 
 
-class Upkeep:
+class Maintenance:
     """The periodic work of one server.
 
     - No task is due before the timer's `due_at`, unless `look` was called since.
@@ -38,7 +38,7 @@ class Upkeep:
         faults: FaultReporter,
         router: Router,
         gate: CommandGate,
-        gatekeeper: Gatekeeper,
+        access_control: AccessControl,
     ) -> None:
         self._local = local
         self._timer = timer
@@ -47,7 +47,7 @@ class Upkeep:
         self._faults = faults
         self._router = router
         self._gate = gate
-        self._gatekeeper = gatekeeper
+        self._access_control = access_control
         self._outstanding = router.outstanding
         self.awaits_office = False
         """This server leads, and may not propose yet."""
@@ -62,7 +62,7 @@ class Upkeep:
         if self._outstanding.held:
             self._gate.look_at_held(now)
         self._storage.before(now)
-        self._gatekeeper.review()
+        self._access_control.review()
         self._local.raft.tick(now)
         self._members.turn(now)
         self._faults.turn(now)

@@ -126,7 +126,7 @@ class _MemberLink:
         if self in self.owner.members:  # else a newer one has taken its place
             self.owner.members.discard(self)
             if self.met is not None:
-                self.owner.replica.greeting.silent(self.met)
+                self.owner.replica.peer_handshake.silent(self.met)
 
 
 class IncomingLinks:
@@ -304,7 +304,7 @@ class IncomingLinks:
         """Close links that were let in before it was known whose certificate a member has."""
         for member in [one for one in self.members if one.node_id and one.link.identity]:
             try:
-                self.replica.greeting.check_certificate(member.node_id, member.link.identity)
+                self.replica.peer_handshake.check_certificate(member.node_id, member.link.identity)
             except RemoteProtocolError as error:
                 self._refuse_member(member, error, now)
 
@@ -321,7 +321,7 @@ class IncomingLinks:
         if frame_type != FrameType.HELLO:
             raise RemoteProtocolError(f"frame type {frame_type} before HELLO")
         replica = self.replica
-        member.met = met = replica.greeting.heard_hello(body, member.link.identity)
+        member.met = met = replica.peer_handshake.heard_hello(body, member.link.identity)
         self.strangers.pop(member, None)
         for older in [one for one in self.members if one is not member]:
             if member.replaces(older):
@@ -333,7 +333,7 @@ class IncomingLinks:
         self.on_member(met)
         if met.refusal:
             raise RemoteProtocolError(met.refusal)
-        member.link.send(replica.greeting.welcome())
+        member.link.send(replica.peer_handshake.welcome())
 
     def _look_at_newcomers(self, now: float) -> None:
         """Close connections that have not said who they are in time."""

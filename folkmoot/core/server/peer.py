@@ -30,8 +30,8 @@ from folkmoot.transport.tls_hint import with_tls_hint
 
 if TYPE_CHECKING:
     from folkmoot.core.raft import Configuration
-    from folkmoot.core.replica.greeting import Greeting, Met
-    from folkmoot.core.replica.standing import Standing
+    from folkmoot.core.replica.greeting import Met, PeerHandshake
+    from folkmoot.core.replica.standing import MemberLifecycle
     from folkmoot.transport.link import Link, Transport
 
 log = loggers.server
@@ -116,14 +116,14 @@ class PeerLink:
         """Take answers to HELLO; there are no others."""
         self._has_reply = True
         try:  # first of all: a refusal, too, is believed only of that member
-            self.owner.greeting.check_certificate(self.node_id, link.identity)
+            self.owner.peer_handshake.check_certificate(self.node_id, link.identity)
         except RemoteProtocolError as error:
             self.refused, self._is_misled = f"{self.address}: {error}", True
             raise
         for frame_type, _, body in frames:
             if frame_type == FrameType.WELCOME:
                 try:
-                    met = self.owner.greeting.heard_welcome(
+                    met = self.owner.peer_handshake.heard_welcome(
                         self.node_id, self.address, body, link.identity
                     )
                 except (RemoteProtocolError, NotAMember) as error:
@@ -140,7 +140,7 @@ class PeerLink:
                 code, message = decode(frame_type, body)
                 self.refused = f"{self.address} refuses this server: {message} [{code}]"
                 self._is_misled = code == RemoteProtocolError.code
-                self.owner.standing.refused(self.node_id, code, message)
+                self.owner.lifecycle.refused(self.node_id, code, message)
                 self.owner.wake()
             else:
                 raise RemoteProtocolError(
@@ -171,7 +171,7 @@ class PeerLink:
     def greet(self) -> None:
         """Say hello again, if the two have met and could not come to speak yet."""
         if self.link is not None and not self.up:
-            self.link.send(self.owner.greeting.hello(self.node_id))
+            self.link.send(self.owner.peer_handshake.hello(self.node_id))
 
     async def keep(self, transport: Transport, rng: random.Random) -> None:
         """Connect, say hello, and connect again whenever the link is lost.
@@ -212,7 +212,7 @@ class PeerLink:
                     delay, is_there = RECONNECT_S[0], True
             if is_there or not is_guess:  # the answer at another member's address explains nothing
                 cause = why
-            if self.owner.standing.founding is None:  # else that says whom it waits for
+            if self.owner.lifecycle.founding is None:  # else that says whom it waits for
                 self._absence.goes_on(cause, time.monotonic())
             if not is_there:
                 self._try_another()
@@ -243,8 +243,8 @@ class Peers:
         self.links: dict[NodeId, PeerLink] = {}
         self.on_change = on_change
         self.wake = wake
-        self.greeting: Greeting
-        self.standing: Standing
+        self.peer_handshake: PeerHandshake
+        self.lifecycle: MemberLifecycle
         self._transport = transport
         self._rng = rng
         self._leave_s = leave_s
@@ -253,9 +253,11 @@ class Peers:
         """Where members are, by the configuration in force."""
         self._tasks: anyio.abc.TaskGroup | None = None
 
-    def begin(self, tasks: anyio.abc.TaskGroup, greeting: Greeting, standing: Standing) -> None:
+    def begin(
+        self, tasks: anyio.abc.TaskGroup, peer_handshake: PeerHandshake, lifecycle: MemberLifecycle
+    ) -> None:
         """Make links from now on, in tasks of this group."""
-        self._tasks, self.greeting, self.standing = tasks, greeting, standing
+        self._tasks, self.peer_handshake, self.lifecycle = tasks, peer_handshake, lifecycle
 
     def send(self, node_id: NodeId, data: bytes) -> None:
         """Send to a member if its link is up; else drop."""
@@ -272,7 +274,7 @@ class Peers:
         """Keep a link to each member of it from now on; those that have left are left soon."""
         self.everywhere = [info.peer_address for info in configuration.members.values()]
         for node_id, info in configuration.members.items():
-            if node_id != self.standing.identity.node_id:
+            if node_id != self.lifecycle.identity.node_id:
                 self._reach(node_id, info.peer_address)
         leave_at = anyio.current_time() + self._leave_s
         for node_id, peer in self.links.items():

@@ -163,7 +163,7 @@ class Server:
         try:
             trail = self._begin_audit()
             async with anyio.create_task_group() as tasks:
-                self.peers.begin(tasks, self.replica.greeting, self.replica.standing)
+                self.peers.begin(tasks, self.replica.peer_handshake, self.replica.lifecycle)
                 listeners.extend(await self._listen())
                 task_status.started()
                 tasks.start_soon(self._loop, tasks.cancel_scope)
@@ -186,7 +186,7 @@ class Server:
             return None
         trail = AuditTrail(self.config.audit, self.config.node_id, self.unix_clock)
         trail.replayed_to = self.replica.raft.last_index
-        self.replica.gatekeeper.record = trail.add
+        self.replica.access_control.record = trail.add
         return trail
 
     async def _identity(self) -> Identity:
@@ -234,11 +234,11 @@ class Server:
 
     async def _watch_join(self) -> None:
         """Poll the join addresses while no leader is in contact: the join may be abandoned."""
-        standing = self.replica.standing
-        while standing.is_joining and standing.not_a_member is None:
+        lifecycle = self.replica.lifecycle
+        while lifecycle.is_joining and lifecycle.not_a_member is None:
             is_led = self.replica.raft.is_led(self.clock())
-            if not is_led and await was_removed(self.transport, self.config, standing.identity):
-                standing.join_abandoned(f"the cluster has removed member {self.config.node_id}")
+            if not is_led and await was_removed(self.transport, self.config, lifecycle.identity):
+                lifecycle.join_abandoned(f"the cluster has removed member {self.config.node_id}")
                 self.wakeup.set()
             await anyio.sleep(self.config.raft.election_timeout_s)
 
@@ -285,7 +285,7 @@ class Server:
             self.replica, config.limits, self.clock, self.wakeup.set, self.peers.met
         )
         if self.transport.identity:
-            self.replica.greeting.present(self.transport.identity)
+            self.replica.peer_handshake.present(self.transport.identity)
         self.replica.member_types.begins_list = True
         self.replica.local.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
@@ -496,8 +496,8 @@ class Server:
         replica, disk, incoming = self.replica, self.disk, self.incoming
         if disk.failure is not None:
             raise disk.failure
-        if replica.standing.not_a_member is not None:
-            raise replica.standing.not_a_member
+        if replica.lifecycle.not_a_member is not None:
+            raise replica.lifecycle.not_a_member
         if disk.done:
             number, took_s = disk.take_done()
             replica.timings.delayed(Delay.DISK, now - took_s, now)

@@ -18,7 +18,7 @@ def certified() -> Members:
     world = Members()
     world.start()
     for one in world.up:
-        one.replica.greeting.present(f"node/{one.node_id}")
+        one.replica.peer_handshake.present(f"node/{one.node_id}")
     for one in world.up:
         one.greet()
     world.run(3.0)
@@ -27,12 +27,12 @@ def certified() -> Members:
 
 
 def hear(world: Members, fields: list[Any], identity: str) -> bool:
-    return world[1].replica.greeting.heard_hello(pack(fields), identity).is_up
+    return world[1].replica.peer_handshake.heard_hello(pack(fields), identity).is_up
 
 
 def test_a_server_does_not_start_with_the_certificate_of_another() -> None:
     with pytest.raises(ConfigError, match="member 1 is registered as node/1"):
-        certified()[1].replica.greeting.present("node/2")
+        certified()[1].replica.peer_handshake.present("node/2")
 
 
 def test_a_member_speaks_only_as_itself() -> None:
@@ -48,7 +48,7 @@ def test_a_member_speaks_only_as_itself() -> None:
 
 def test_an_unknown_member_is_believed_only_while_no_leader_could_tell_of_it() -> None:
     world = certified()
-    greeting = world[1].replica.greeting
+    greeting = world[1].replica.peer_handshake
     with pytest.raises(RemoteProtocolError, match="no such member is known here"):
         greeting.check_certificate(NodeId(4), "node/4")
     greeting.check_certificate(NodeId(4), None)
@@ -67,7 +67,7 @@ def test_the_certificate_of_a_removed_member_is_good_for_nothing() -> None:
     with pytest.raises(NotAMember, match=f"member {gone} has been removed"):
         hear(world, fields, name)
     with pytest.raises(RemoteProtocolError, match="it is that of a member that was removed"):
-        world[1].replica.greeting.check_certificate(NodeId(4), name)
+        world[1].replica.peer_handshake.check_certificate(NodeId(4), name)
     fields[2] = b"another cluster."
     with pytest.raises(RemoteProtocolError, match="is the name of a member that was removed"):
         hear(world, fields, name)

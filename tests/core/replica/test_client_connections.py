@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.standing import Standing
+from folkmoot.core.replica.standing import MemberLifecycle
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
@@ -70,7 +70,7 @@ def test_frames_for_a_session_that_has_just_ended_are_passed_over() -> None:
 def test_a_drained_server_sends_its_clients_away_and_takes_no_new_ones() -> None:
     world = served()
     first, second = Client(world), Client(world)
-    world[1].replica.greeting.change(is_drained=True)
+    world[1].replica.peer_handshake.change(is_drained=True)
     first.clients.table.send_away(1)
     assert ("drained" in first.link.reason, second.link.reason) == (True, "")
     assert "it takes no sessions" in connected(world, HELLO + OPEN).reason
@@ -107,7 +107,7 @@ def test_a_server_whose_cluster_has_not_begun_does_not_call_it_another_one(
 ) -> None:
     """That would end a client which checks this address, though it may be of its own cluster."""
     world = served()
-    monkeypatch.setattr(Standing, "cluster_id", b"")
+    monkeypatch.setattr(MemberLifecycle, "cluster_id", b"")
     link = connected(world, encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"x" * 16, 0, ""))
     ((kind, _, body),) = FrameReader(1 << 20).feed(b"".join(link.writes))
     assert decode(kind, body)[0] == "unavailable"

@@ -130,7 +130,7 @@ def test_a_raised_rate_holds_at_once() -> None:
 def test_a_certificate_that_is_shut_out_cannot_pose_as_a_new_member() -> None:
     """The only voter would take its directory for an old copy, and stop."""
     world = cluster()
-    greeting = world.members[1].replica.greeting
+    greeting = world.members[1].replica.peer_handshake
     greeting.check_certificate(NodeId(99), "node/3")
     world.members.do([0, "set_rules", ["node/3", "", list(ACTIONS), False]])
     with pytest.raises(RemoteProtocolError, match="a rule denies it everything"):
@@ -141,7 +141,7 @@ def test_but_a_member_with_old_rules_does_not_refuse_who_may_be_its_leader() -> 
     world = cluster(3)
     world.members.do([0, "set_rules", ["node/*", "", list(ACTIONS), False]])
     world.members.settle()
-    greeting = world.members[1].replica.greeting
+    greeting = world.members[1].replica.peer_handshake
     greeting.check_certificate(NodeId(2), "node/2")  # as behind a restore, none is known yet
     for number in 2, 3:
         world.members[number].kill()
@@ -168,7 +168,7 @@ def test_a_client_does_not_hear_which_resources_differ() -> None:
     world = cluster()
     replica = world.members[1].replica
     said = {"storage": {}, "differing": 1, "differing_resources": [{"name": "wages"}]}
-    told = replica.gatekeeper.censored(Caller(world, ANN).connection, said)
+    told = replica.access_control.censored(Caller(world, ANN).connection, said)
     assert (told["differing"], told["differing_resources"]) == (0, [])
 
 
@@ -188,7 +188,7 @@ def test_a_server_that_has_just_started_does_not_go_by_its_old_rules(what: str) 
         member.kill()
     world.members.start()
     ann = Caller(world, ANN)
-    assert not world.members[1].replica.gatekeeper.policy.is_on
+    assert not world.members[1].replica.access_control.policy.is_on
     if what == "read":
         assert ann.read([named("map a", "map"), "size", []]) == [DENIED]
     else:
@@ -256,7 +256,7 @@ def test_each_denial_is_counted_once_by_the_server_that_was_asked() -> None:
 
 def test_a_stolen_secret_and_a_refused_token_are_in_the_trail() -> None:
     world, trail = cluster(), list[Audited]()
-    world.members[1].replica.gatekeeper.record = trail.append
+    world.members[1].replica.access_control.record = trail.append
     Caller(world, ANN).open()
     Caller(world, "client/eve").open()
     Caller(world, token="old")
@@ -276,7 +276,7 @@ def test_metrics_need_their_own_right_and_no_client_learns_a_path() -> None:
 
 def test_only_an_administrator_ends_a_session_and_that_is_in_the_trail() -> None:
     world, trail = cluster(), list[Audited]()
-    world.members[1].replica.gatekeeper.record = trail.append
+    world.members[1].replica.access_control.record = trail.append
     ann = Caller(world, ANN)
     ending = [0, "end_session", [ann.open()[0]]]
     assert ann.do(ending)[0][1] == DENIED

@@ -28,14 +28,16 @@ def founded(**others: Any) -> Members:
 
 def hello(world: Members, sender: int, to: int = 1) -> list[Any]:
     """What a member says first."""
-    ((_, _, body),) = FrameReader(1 << 20).feed(world[sender].replica.greeting.hello(NodeId(to)))
+    ((_, _, body),) = FrameReader(1 << 20).feed(
+        world[sender].replica.peer_handshake.hello(NodeId(to))
+    )
     return decode(FrameType.HELLO, body)
 
 
 def refusal(world: Members, fields: list[Any]) -> FolkmootError:
     """Why member 1 refuses a first frame."""
     with pytest.raises((RemoteProtocolError, NotAMember)) as caught:
-        world[1].replica.greeting.heard_hello(pack(fields))
+        world[1].replica.peer_handshake.heard_hello(pack(fields))
     return caught.value
 
 
@@ -61,7 +63,7 @@ def test_bug_d7_a_lost_disk_does_not_vote_again() -> None:
     world[3].kill()
     world[3].files = MemoryFiles()
     world[3].start()
-    error = world[3].replica.standing.not_a_member
+    error = world[3].replica.lifecycle.not_a_member
     assert "but the data directory of member 3 is new" in str(error)
     world.run(3)
     assert world[3].replica.raft.configuration.voters == set()
@@ -71,8 +73,8 @@ def test_a_member_that_was_late_is_told_that_the_cluster_has_begun() -> None:
     world = Members()
     world.cluster_id = NO_CLUSTER
     world.start()
-    while world[3].replica.standing.founding is not None:
-        if world[3].replica.standing.identity.has_cluster:
+    while world[3].replica.lifecycle.founding is not None:
+        if world[3].replica.lifecycle.identity.has_cluster:
             break
         world.step()
     world[3].kill()
@@ -91,7 +93,7 @@ def test_a_first_greeting_that_comes_late_sends_nobody_away() -> None:
     world.start()
     said = hello(world, 3)
     world.elect()
-    assert not world[1].replica.greeting.heard_hello(pack(said)).is_up
+    assert not world[1].replica.peer_handshake.heard_hello(pack(said)).is_up
     said[4]["info"][2] = {"directory_id": b"another one     "}
     assert "the data directory of member 3 is new" in str(refusal(world, said))
 
@@ -119,7 +121,7 @@ def test_members_with_other_limits_keep_their_link_until_the_cluster_begins() ->
     world.limits = LimitsConfig(value_bytes_max=100)
     world.start(2, 3)
     assert [one.refusals for one in world.up] == [[], [], []]
-    waits = world[1].replica.standing.waiting()
+    waits = world[1].replica.lifecycle.waiting()
     told = "it was started with limits.value_bytes_max 100, this server with 1000"
     assert waits == {2: told, 3: told}
 
@@ -172,7 +174,7 @@ def test_who_was_removed_is_refused_and_who_is_newer_is_not() -> None:
     world = founded()
     leader = world.leader
     gone, stays = (n for n in (1, 2, 3) if n != leader.node_id)
-    greeting = world[stays].replica.greeting
+    greeting = world[stays].replica.peer_handshake
     fields = hello(world, gone, stays)
     raft = leader.replica.raft
     leader.replica.member_changes.remove(world.now, gone, raft.configuration.index, is_forced=True)
@@ -193,7 +195,7 @@ def test_a_server_alone_does_not_begin_while_another_cluster_takes_it_for_its_me
     alone.cluster_id = NO_CLUSTER
     alone.start()
     claim = pack(hello(grown, 2))
-    greeting = alone[1].replica.greeting
+    greeting = alone[1].replica.peer_handshake
     for _ in range(10):
         with pytest.raises(RemoteProtocolError, match="and this server to none yet"):
             greeting.heard_hello(claim)
@@ -201,7 +203,7 @@ def test_a_server_alone_does_not_begin_while_another_cluster_takes_it_for_its_me
         assert alone[1].replica.cluster_id == b""
     assert (
         "If the data directory was lost, let it --join"
-        in alone[1].replica.standing.waiting()[NodeId(2)]
+        in alone[1].replica.lifecycle.waiting()[NodeId(2)]
     )
     alone.elect()
 
@@ -217,20 +219,20 @@ def test_a_server_alone_that_was_another_member_does_not_begin_either() -> None:
     claim = pack(hello(grown, 2, 3))
     for _ in range(5):
         with pytest.raises(RemoteProtocolError, match="member 2 wants member 3 here, this is 1"):
-            alone[1].replica.greeting.heard_hello(claim)
+            alone[1].replica.peer_handshake.heard_hello(claim)
         alone.run(1.0)
         assert alone[1].replica.cluster_id == b""
-    assert "has this server as its member 3" in alone[1].replica.standing.waiting()[NodeId(2)]
+    assert "has this server as its member 3" in alone[1].replica.lifecycle.waiting()[NodeId(2)]
 
 
 def test_only_voters_can_send_a_server_away() -> None:
     """Any client can have a server join, which would then say so."""
     world = founded()
-    standing = world[1].replica.standing
-    standing.refused(NodeId(9), NotAMember.code, "go away")
-    assert standing.not_a_member is None
-    standing.refused(NodeId(2), NotAMember.code, "it has been removed")
-    assert standing.not_a_member is not None
+    lifecycle = world[1].replica.lifecycle
+    lifecycle.refused(NodeId(9), NotAMember.code, "go away")
+    assert lifecycle.not_a_member is None
+    lifecycle.refused(NodeId(2), NotAMember.code, "it has been removed")
+    assert lifecycle.not_a_member is not None
 
 
 def test_an_old_copy_of_a_directory_is_found_out_by_what_it_lacks() -> None:
@@ -247,7 +249,7 @@ def test_an_old_copy_of_a_directory_is_found_out_by_what_it_lacks() -> None:
     follower.files = MemoryFiles(copy)
     follower.start()
     world.run(1)
-    assert "its data directory is an old copy" in str(follower.replica.standing.not_a_member)
+    assert "its data directory is an old copy" in str(follower.replica.lifecycle.not_a_member)
 
 
 def test_the_founder_does_not_lead_from_a_copy_of_the_time_when_it_was_alone() -> None:
@@ -271,13 +273,13 @@ def test_the_founder_does_not_lead_from_a_copy_of_the_time_when_it_was_alone() -
     world.elect()
     world[1].files = MemoryFiles(copy)
     world[1].start()
-    assert "this data directory is an old copy" in str(world[1].replica.standing.not_a_member)
+    assert "this data directory is an old copy" in str(world[1].replica.lifecycle.not_a_member)
 
 
 def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
     """A majority of them would serve beside it (folkmoot recover)."""
     before, after = founded(), founded()
-    after[1].replica.standing.succeeds = [before[1].replica.cluster_id]
+    after[1].replica.lifecycle.succeeds = [before[1].replica.cluster_id]
     error = refusal(after, hello(before, 2))
     assert isinstance(error, NotAMember)
     assert "lost its majority and was replaced" in str(error)
@@ -293,10 +295,10 @@ def test_a_greeting_with_a_field_of_another_type_is_refused(wrong: dict[str, Any
 
 def test_a_welcome_must_be_of_who_was_called_and_tell_sound_machines() -> None:
     world = founded()
-    ((_, _, body),) = FrameReader(1 << 20).feed(world[2].replica.greeting.welcome())
+    ((_, _, body),) = FrameReader(1 << 20).feed(world[2].replica.peer_handshake.welcome())
     with pytest.raises(RemoteProtocolError, match="member 2 answers at p3:1, expected 3"):
-        world[1].replica.greeting.heard_welcome(NodeId(3), "p3:1", body)
+        world[1].replica.peer_handshake.heard_welcome(NodeId(3), "p3:1", body)
     fields = decode(FrameType.WELCOME, body)
     fields[5]["calls"] = {"map": {"set": []}}
     with pytest.raises(RemoteProtocolError, match="malformed limits, types or calls"):
-        world[1].replica.greeting.heard_welcome(NodeId(2), "p2:1", pack(fields))
+        world[1].replica.peer_handshake.heard_welcome(NodeId(2), "p2:1", pack(fields))

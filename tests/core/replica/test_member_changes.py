@@ -59,7 +59,7 @@ def news(world: Members) -> list[str]:
 
 def reason(member: OneMember) -> str:
     """Why a member has to stop."""
-    return str(member.replica.standing.not_a_member)
+    return str(member.replica.lifecycle.not_a_member)
 
 
 def test_bug_d6_one_becomes_three_and_newcomers_hold_nobody_up() -> None:
@@ -275,7 +275,7 @@ def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
     """Reproduces a copied unit file that cut two members off."""
     world = cluster()
     wrong, right = [n for n in (1, 2, 3) if n != world.leader_id]
-    told = changes(world)._greeting.told
+    told = changes(world)._peer_handshake.told
     told[NodeId(wrong)] = attrs.evolve(
         told[NodeId(wrong)], peer_address=told[NodeId(right)].peer_address
     )
@@ -465,7 +465,7 @@ def test_a_newcomer_waits_for_a_snapshot_that_takes_long() -> None:
     world.until(lambda: newcomer.replica.snapshots.install.phase == "restoring")
     newcomer.replica.snapshots.install._steps = repeat(0)
     world.run(SPOKEN_TO_S + 5)
-    assert newcomer.replica.standing.not_a_member is None
+    assert newcomer.replica.lifecycle.not_a_member is None
     assert newcomer.node_id in present(world).members
 
 

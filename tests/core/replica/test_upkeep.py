@@ -55,7 +55,7 @@ def refuse(replica: Replica, why: Untaken, now: float) -> None:
         lambda replica, now: replica.peer_up(NodeId(2), {}),
         lambda replica, now: replica.peer_down(NodeId(2)),
         lambda replica, now: hear(replica, encode_shortage(1, None), now),
-        lambda replica, now: replica.upkeep.compare(Applied()),
+        lambda replica, now: replica.maintenance.compare(Applied()),
         lambda replica, now: refuse(replica, Untaken.EARLY, now),
     ],
     ids=["a link came up", "a link is down", "word of a member", "a machine failed", "refused"],

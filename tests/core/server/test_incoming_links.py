@@ -144,7 +144,7 @@ def test_a_member_has_one_link_and_the_newest_counts() -> None:
     for sender in (2, 3, 2, 2):
         link = Link()
         receiver = incoming.accept_member(link)  # type: ignore[arg-type]
-        hello = world[sender].replica.greeting.hello(NodeId(1))
+        hello = world[sender].replica.peer_handshake.hello(NodeId(1))
         receiver.on_frames(link, FrameReader(1 << 20).feed(hello))  # type: ignore[arg-type]
         incoming.take_members(world.now)
         links.append(link)
@@ -152,7 +152,7 @@ def test_a_member_has_one_link_and_the_newest_counts() -> None:
     assert [link.closed for link in links] == [True, False, True, False]
     assert links[0].reason == "member 2 has connected again"
     assert len(incoming.members) == 2
-    speaking = world[1].replica.greeting.speakers._speaking
+    speaking = world[1].replica.peer_handshake.speakers._speaking
     assert speaking.keys() == {2, 3}
     receivers[-1].on_closed(links[-1], "")  # type: ignore[arg-type]
     assert speaking.keys() == {3}, "who speaks as member 2 next is no copy of it"

@@ -255,9 +255,9 @@ def test_bug_k7_an_old_member_is_refused_by_the_new_cluster() -> None:
     new = restored(compacted(old))
     new.start()
     new.elect()
-    ((_, _, hello),) = FrameReader(1 << 20).feed(old[2].replica.greeting.hello(NodeId(1)))
+    ((_, _, hello),) = FrameReader(1 << 20).feed(old[2].replica.peer_handshake.hello(NodeId(1)))
     with pytest.raises(RemoteProtocolError, match="member 2 belongs to cluster"):
-        new[1].replica.greeting.heard_hello(hello)
+        new[1].replica.peer_handshake.heard_hello(hello)
 
 
 def test_a_restored_directory_belongs_to_its_member() -> None:
