@@ -19,7 +19,7 @@ from typing import NamedTuple
 import folkmoot
 from benchmarks.processes import cpu_s, rss_mib
 from benchmarks.workloads import VALUE
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.transport.descriptors import raise_limit
 
 IDLE_S = 10

@@ -242,7 +242,7 @@ def measure_whole_snapshot(keys: int) -> dict[str, Any]:
     """What a snapshot of everything, packed at once, costs: the loop would stand still for it."""
     import msgpack
 
-    from folkmoot.primitives.map_machine import MapMachine
+    from folkmoot.primitives.maps.map_machine import MapMachine
 
     machine = MapMachine({})
     value = os.urandom(VALUE_BYTES)

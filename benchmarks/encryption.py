@@ -19,7 +19,7 @@ import anyio
 import folkmoot
 from benchmarks.transactions import WRITERS
 from benchmarks.workloads import VALUE, drive, key_of
-from folkmoot.cli.processes import TLS_VARIABLE, LocalCluster, local_cluster
+from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster
 
 COMPARED = (("TLS", "plain"), ("TLS and rules", "TLS"), ("at rest", "plain"))
 

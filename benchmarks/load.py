@@ -22,13 +22,13 @@ from typing import Any, NamedTuple
 import psutil
 
 import folkmoot
+from benchmarks.herd import Herd
 from benchmarks.processes import rss_mib
 from benchmarks.workloads import VALUE, drive
-from folkmoot.cli.members import look
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.api.url import addresses_of
+from folkmoot.cli.common.members import look
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.transport.descriptors import raise_limit
-from folkmoot.url import addresses_of
-from tests.e2e.herd import Herd
 
 MEMORY_MIB_MAX = 256
 STALLED_WATCHER = """

@@ -13,7 +13,7 @@ from typing import Any
 
 import folkmoot
 from benchmarks.workloads import VALUE, drive, key_of
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 

@@ -11,7 +11,7 @@ from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 import anyio
 import psutil
 
-from folkmoot.cli.processes import free_ports, local_cluster
+from folkmoot.cli.local.processes import free_ports, local_cluster
 from folkmoot.transport.credentials import Credentials
 
 SCRAPES = 300

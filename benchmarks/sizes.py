@@ -15,9 +15,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from folkmoot.core.batch import Group, Kind, encode_batch
-from folkmoot.core.client_frames import decode_operations, encode_commands
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.batch import Group, Kind, encode_batch
+from folkmoot.core.protocol.client_frames import decode_operations, encode_commands
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_open

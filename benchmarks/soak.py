@@ -23,8 +23,8 @@ import psutil
 
 import folkmoot
 from benchmarks.workloads import KEYS, VALUE, percentile
-from folkmoot.cli.members import ask
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.common.members import ask
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.state.journal import ENDED_MAX
 
 FAULTS = (

@@ -14,7 +14,7 @@ import anyio
 
 import folkmoot
 from benchmarks.workloads import VALUE, drive, key_of
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 
 WRITERS = {"W1": 1, "W2": 64}
 

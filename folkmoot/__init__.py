@@ -10,7 +10,11 @@ from typing import TYPE_CHECKING, Any
 from folkmoot.core.version import __version__ as __version__
 
 if TYPE_CHECKING:
-    from folkmoot.cluster import Cluster, ResourceInfo
+    from folkmoot.api.cluster import Cluster, ResourceInfo
+    from folkmoot.api.explanation import Explanation
+    from folkmoot.api.hand_over import HandOver
+    from folkmoot.api.opening import open
+    from folkmoot.api.transaction import Outcome, Transaction
     from folkmoot.core.client.client import StateChange
     from folkmoot.core.client.resource import ResourceHandle, ResourceListener
     from folkmoot.core.client.stats import ClientStats
@@ -85,20 +89,12 @@ if TYPE_CHECKING:
     )
     from folkmoot.core.state.signature import Between, Size
     from folkmoot.core.types import ConnectionState, Consistency
-    from folkmoot.explanation import Explanation
-    from folkmoot.hand_over import HandOver
     from folkmoot.node import Node
-    from folkmoot.opening import open
-    from folkmoot.primitives._guarded_grant import Grant
-    from folkmoot.primitives._held import Freed, Taken
-    from folkmoot.primitives._subscription import Gap
-    from folkmoot.primitives._values import Codec, DecodeError, Undecodable
-    from folkmoot.primitives.barrier import Barrier
-    from folkmoot.primitives.callbacks import Callback
-    from folkmoot.primitives.counter import Counted, Counter, Reading
-    from folkmoot.primitives.counter_map import CounterMap
-    from folkmoot.primitives.double_barrier import DoubleBarrier
-    from folkmoot.primitives.election import (
+    from folkmoot.primitives.base.grant_proxy import Freed, Taken
+    from folkmoot.primitives.base.guarded_grant import Grant
+    from folkmoot.primitives.coordination.barrier import Barrier
+    from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+    from folkmoot.primitives.coordination.election import (
         Candidate,
         CandidateJoined,
         CandidateLeft,
@@ -109,27 +105,31 @@ if TYPE_CHECKING:
         Term,
         Vacant,
     )
-    from folkmoot.primitives.group import Group, GroupMessage
-    from folkmoot.primitives.id_generator import IdGenerator
-    from folkmoot.primitives.latch import Latch
-    from folkmoot.primitives.list import List, Removed
-    from folkmoot.primitives.lock import Granted, Lock, Lost, Released
-    from folkmoot.primitives.map import DELETE, Changed, Deleted, Entry, Map, Resync
-    from folkmoot.primitives.multi_map import MultiMap
-    from folkmoot.primitives.queue import Queue, QueueItem, Task
-    from folkmoot.primitives.rate_limiter import RateLimiter
-    from folkmoot.primitives.read_write_lock import ReadWriteLock
-    from folkmoot.primitives.registry import Instance, Registry
-    from folkmoot.primitives.schedule import Firing, Schedule
-    from folkmoot.primitives.semaphore import Semaphore
-    from folkmoot.primitives.set import Set
-    from folkmoot.primitives.sorted_map import SortedMap
-    from folkmoot.primitives.topic import Delivery, Message, Topic
-    from folkmoot.primitives.tree import Tree
-    from folkmoot.primitives.value import Value
-    from folkmoot.primitives.view_contents import ViewSnapshot
-    from folkmoot.primitives.views import MapView, SetView, ValueView
-    from folkmoot.transaction import Outcome, Transaction
+    from folkmoot.primitives.coordination.group import Group, GroupMessage
+    from folkmoot.primitives.coordination.latch import Latch
+    from folkmoot.primitives.coordination.registry import Instance, Registry
+    from folkmoot.primitives.data.counter import Counted, Counter, Reading
+    from folkmoot.primitives.data.id_generator import IdGenerator
+    from folkmoot.primitives.data.list import List, Removed
+    from folkmoot.primitives.data.multi_map import MultiMap
+    from folkmoot.primitives.data.set import Set
+    from folkmoot.primitives.data.tree import Tree
+    from folkmoot.primitives.data.value import Value
+    from folkmoot.primitives.locking.lock import Granted, Lock, Lost, Released
+    from folkmoot.primitives.locking.rate_limiter import RateLimiter
+    from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
+    from folkmoot.primitives.locking.semaphore import Semaphore
+    from folkmoot.primitives.maps.counter_map import CounterMap
+    from folkmoot.primitives.maps.map import DELETE, Changed, Deleted, Entry, Map, Resync
+    from folkmoot.primitives.maps.sorted_map import SortedMap
+    from folkmoot.primitives.maps.view_contents import ViewSnapshot
+    from folkmoot.primitives.maps.views import MapView, SetView, ValueView
+    from folkmoot.primitives.messaging.queue import Queue, QueueItem, Task
+    from folkmoot.primitives.messaging.schedule import Firing, Schedule
+    from folkmoot.primitives.messaging.topic import Delivery, Message, Topic
+    from folkmoot.primitives.values.encoding import Codec, DecodeError, Undecodable
+    from folkmoot.primitives.watching.callbacks import Callback
+    from folkmoot.primitives.watching.subscription import Gap
 
     LockGrant = Grant
 
@@ -278,24 +278,24 @@ __all__ = [
 ]
 
 _HOMES = {
-    "DELETE": "folkmoot.primitives.map",
+    "DELETE": "folkmoot.primitives.maps.map",
     "AdminConfig": "folkmoot.core.config",
     "AnswerTooLarge": "folkmoot.core.errors",
     "AuditConfig": "folkmoot.core.config",
     "BadCommand": "folkmoot.core.errors",
-    "Barrier": "folkmoot.primitives.barrier",
+    "Barrier": "folkmoot.primitives.coordination.barrier",
     "BarrierBroken": "folkmoot.core.errors",
     "Between": "folkmoot.core.state.signature",
-    "Callback": "folkmoot.primitives.callbacks",
-    "Candidate": "folkmoot.primitives.election",
-    "CandidateJoined": "folkmoot.primitives.election",
-    "CandidateLeft": "folkmoot.primitives.election",
-    "Changed": "folkmoot.primitives.map",
+    "Callback": "folkmoot.primitives.watching.callbacks",
+    "Candidate": "folkmoot.primitives.coordination.election",
+    "CandidateJoined": "folkmoot.primitives.coordination.election",
+    "CandidateLeft": "folkmoot.primitives.coordination.election",
+    "Changed": "folkmoot.primitives.maps.map",
     "ClientConfig": "folkmoot.core.config",
     "ClientStats": "folkmoot.core.client.stats",
     "ClosedError": "folkmoot.core.errors",
-    "Cluster": "folkmoot.cluster",
-    "Codec": "folkmoot.primitives._values",
+    "Cluster": "folkmoot.api.cluster",
+    "Codec": "folkmoot.primitives.values.encoding",
     "CommandError": "folkmoot.core.errors",
     "ConditionFailed": "folkmoot.core.errors",
     "ConfigError": "folkmoot.core.errors",
@@ -303,49 +303,49 @@ _HOMES = {
     "ConnectionState": "folkmoot.core.types",
     "Consistency": "folkmoot.core.types",
     "Context": "folkmoot.core.state.machine",
-    "Counted": "folkmoot.primitives.counter",
-    "Counter": "folkmoot.primitives.counter",
-    "CounterMap": "folkmoot.primitives.counter_map",
-    "DecodeError": "folkmoot.primitives._values",
-    "Deleted": "folkmoot.primitives.map",
-    "Delivery": "folkmoot.primitives.topic",
+    "Counted": "folkmoot.primitives.data.counter",
+    "Counter": "folkmoot.primitives.data.counter",
+    "CounterMap": "folkmoot.primitives.maps.counter_map",
+    "DecodeError": "folkmoot.primitives.values.encoding",
+    "Deleted": "folkmoot.primitives.maps.map",
+    "Delivery": "folkmoot.primitives.messaging.topic",
     "Deadlock": "folkmoot.core.errors",
     "DirectoryLocked": "folkmoot.core.errors",
-    "DoubleBarrier": "folkmoot.primitives.double_barrier",
-    "Elected": "folkmoot.primitives.election",
-    "Election": "folkmoot.primitives.election",
+    "DoubleBarrier": "folkmoot.primitives.coordination.double_barrier",
+    "Elected": "folkmoot.primitives.coordination.election",
+    "Election": "folkmoot.primitives.coordination.election",
     "ElectionTimeout": "folkmoot.core.errors",
-    "Entry": "folkmoot.primitives.map",
-    "Explanation": "folkmoot.explanation",
+    "Entry": "folkmoot.primitives.maps.map",
+    "Explanation": "folkmoot.api.explanation",
     "Fenced": "folkmoot.core.errors",
-    "Firing": "folkmoot.primitives.schedule",
+    "Firing": "folkmoot.primitives.messaging.schedule",
     "FolkmootError": "folkmoot.core.errors",
-    "Freed": "folkmoot.primitives._held",
-    "Gap": "folkmoot.primitives._subscription",
-    "Grant": "folkmoot.primitives._guarded_grant",
+    "Freed": "folkmoot.primitives.base.grant_proxy",
+    "Gap": "folkmoot.primitives.watching.subscription",
+    "Grant": "folkmoot.primitives.base.guarded_grant",
     "GrantLost": "folkmoot.core.errors",
-    "Granted": "folkmoot.primitives.lock",
-    "Group": "folkmoot.primitives.group",
-    "GroupMessage": "folkmoot.primitives.group",
-    "IdGenerator": "folkmoot.primitives.id_generator",
-    "Instance": "folkmoot.primitives.registry",
-    "Latch": "folkmoot.primitives.latch",
-    "Leader": "folkmoot.primitives.election",
+    "Granted": "folkmoot.primitives.locking.lock",
+    "Group": "folkmoot.primitives.coordination.group",
+    "GroupMessage": "folkmoot.primitives.coordination.group",
+    "IdGenerator": "folkmoot.primitives.data.id_generator",
+    "Instance": "folkmoot.primitives.coordination.registry",
+    "Latch": "folkmoot.primitives.coordination.latch",
+    "Leader": "folkmoot.primitives.coordination.election",
     "LeadershipLost": "folkmoot.core.errors",
     "LimitExceeded": "folkmoot.core.errors",
     "LimitsConfig": "folkmoot.core.config",
-    "List": "folkmoot.primitives.list",
-    "Lock": "folkmoot.primitives.lock",
-    "LockGrant": "folkmoot.primitives._guarded_grant",
+    "List": "folkmoot.primitives.data.list",
+    "Lock": "folkmoot.primitives.locking.lock",
+    "LockGrant": "folkmoot.primitives.base.guarded_grant",
     "LockLost": "folkmoot.core.errors",
     "LockTimeout": "folkmoot.core.errors",
-    "Lost": "folkmoot.primitives.lock",
+    "Lost": "folkmoot.primitives.locking.lock",
     "Machine": "folkmoot.core.state.machine",
-    "Map": "folkmoot.primitives.map",
-    "MapView": "folkmoot.primitives.views",
+    "Map": "folkmoot.primitives.maps.map",
+    "MapView": "folkmoot.primitives.maps.views",
     "Member": "folkmoot.core.config",
-    "Message": "folkmoot.primitives.topic",
-    "MultiMap": "folkmoot.primitives.multi_map",
+    "Message": "folkmoot.primitives.messaging.topic",
+    "MultiMap": "folkmoot.primitives.data.multi_map",
     "NoLeader": "folkmoot.core.errors",
     "Node": "folkmoot.node",
     "NodeConfig": "folkmoot.core.config",
@@ -355,69 +355,69 @@ _HOMES = {
     "OperationTimeout": "folkmoot.core.errors",
     "OtherCluster": "folkmoot.core.errors",
     "OutOfBounds": "folkmoot.core.errors",
-    "Outcome": "folkmoot.transaction",
+    "Outcome": "folkmoot.api.transaction",
     "OutcomeUnknown": "folkmoot.core.errors",
     "Overloaded": "folkmoot.core.errors",
     "PermissionDenied": "folkmoot.core.errors",
-    "Proclaimed": "folkmoot.primitives.election",
+    "Proclaimed": "folkmoot.primitives.coordination.election",
     "QueryContext": "folkmoot.core.state.machine",
-    "Queue": "folkmoot.primitives.queue",
-    "QueueItem": "folkmoot.primitives.queue",
+    "Queue": "folkmoot.primitives.messaging.queue",
+    "QueueItem": "folkmoot.primitives.messaging.queue",
     "RaftConfig": "folkmoot.core.config",
-    "RateLimiter": "folkmoot.primitives.rate_limiter",
-    "ReadWriteLock": "folkmoot.primitives.read_write_lock",
-    "Reading": "folkmoot.primitives.counter",
-    "Registry": "folkmoot.primitives.registry",
-    "Released": "folkmoot.primitives.lock",
+    "RateLimiter": "folkmoot.primitives.locking.rate_limiter",
+    "ReadWriteLock": "folkmoot.primitives.locking.read_write_lock",
+    "Reading": "folkmoot.primitives.data.counter",
+    "Registry": "folkmoot.primitives.coordination.registry",
+    "Released": "folkmoot.primitives.locking.lock",
     "RemoteProtocolError": "folkmoot.core.errors",
-    "Removed": "folkmoot.primitives.list",
+    "Removed": "folkmoot.primitives.data.list",
     "ResourceBroken": "folkmoot.core.errors",
     "ResourceDeleted": "folkmoot.core.errors",
     "ResourceHandle": "folkmoot.core.client.resource",
-    "ResourceInfo": "folkmoot.cluster",
+    "ResourceInfo": "folkmoot.api.cluster",
     "ResourceListener": "folkmoot.core.client.resource",
     "ResourceTypeError": "folkmoot.core.errors",
     "RestoreContext": "folkmoot.core.state.machine",
-    "Resync": "folkmoot.primitives.map",
+    "Resync": "folkmoot.primitives.maps.map",
     "Retention": "folkmoot.core.state.machine",
-    "Schedule": "folkmoot.primitives.schedule",
-    "Semaphore": "folkmoot.primitives.semaphore",
+    "Schedule": "folkmoot.primitives.messaging.schedule",
+    "Semaphore": "folkmoot.primitives.locking.semaphore",
     "SemaphoreLost": "folkmoot.core.errors",
     "SemaphoreTimeout": "folkmoot.core.errors",
     "SessionClosed": "folkmoot.core.errors",
     "SessionEnded": "folkmoot.core.errors",
     "SessionExpired": "folkmoot.core.errors",
-    "Set": "folkmoot.primitives.set",
-    "SetView": "folkmoot.primitives.views",
+    "Set": "folkmoot.primitives.data.set",
+    "SetView": "folkmoot.primitives.maps.views",
     "Size": "folkmoot.core.state.signature",
-    "SortedMap": "folkmoot.primitives.sorted_map",
+    "SortedMap": "folkmoot.primitives.maps.sorted_map",
     "StateChange": "folkmoot.core.client.client",
     "StorageConfig": "folkmoot.core.config",
     "StorageCorrupt": "folkmoot.core.errors",
     "StorageError": "folkmoot.core.errors",
     "StorageFull": "folkmoot.core.errors",
-    "Taken": "folkmoot.primitives._held",
-    "Task": "folkmoot.primitives.queue",
+    "Taken": "folkmoot.primitives.base.grant_proxy",
+    "Task": "folkmoot.primitives.messaging.queue",
     "TaskLost": "folkmoot.core.errors",
     "TaskTimeout": "folkmoot.core.errors",
-    "Term": "folkmoot.primitives.election",
+    "Term": "folkmoot.primitives.coordination.election",
     "TooLarge": "folkmoot.core.errors",
     "TlsConfig": "folkmoot.core.config",
-    "Topic": "folkmoot.primitives.topic",
-    "HandOver": "folkmoot.hand_over",
-    "Transaction": "folkmoot.transaction",
-    "Tree": "folkmoot.primitives.tree",
+    "Topic": "folkmoot.primitives.messaging.topic",
+    "HandOver": "folkmoot.api.hand_over",
+    "Transaction": "folkmoot.api.transaction",
+    "Tree": "folkmoot.primitives.data.tree",
     "Unavailable": "folkmoot.core.errors",
-    "Undecodable": "folkmoot.primitives._values",
+    "Undecodable": "folkmoot.primitives.values.encoding",
     "UsageError": "folkmoot.core.errors",
-    "Vacant": "folkmoot.primitives.election",
-    "Value": "folkmoot.primitives.value",
-    "ValueView": "folkmoot.primitives.views",
-    "ViewSnapshot": "folkmoot.primitives.view_contents",
+    "Vacant": "folkmoot.primitives.coordination.election",
+    "Value": "folkmoot.primitives.data.value",
+    "ValueView": "folkmoot.primitives.maps.views",
+    "ViewSnapshot": "folkmoot.primitives.maps.view_contents",
     "WouldBlock": "folkmoot.core.errors",
     "command": "folkmoot.core.state.machine",
     "frees": "folkmoot.core.state.machine",
-    "open": "folkmoot.opening",
+    "open": "folkmoot.api.opening",
     "query": "folkmoot.core.state.machine",
 }
 """Where each name lives: what the imports above say to type checkers."""

@@ -27,16 +27,16 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
-from folkmoot.primitives._guarded_grant import Grant, Guarded
-from folkmoot.primitives._held import Entered, Held, Shared, held_words
-from folkmoot.primitives._held_machine import HeldMachine, SharedMachine
-from folkmoot.primitives._options import ReadOptions, WriteOptions
-from folkmoot.primitives._proxy import Proxy
-from folkmoot.primitives._subscriptions import SubscribedMachine, WatchedMachine
-from folkmoot.primitives._values import Values
-from folkmoot.primitives._waiting import Waiting
-from folkmoot.primitives._waiting_machine import WaitingMachine
-from folkmoot.primitives._watch import Resync, Watch
+from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
+from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.base.waiting import Waiting
+from folkmoot.primitives.base.waiting_machine import WaitingMachine
+from folkmoot.primitives.values.encoding import Values
+from folkmoot.primitives.watching.subscription_table import SubscribedMachine, WatchedMachine
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 __all__ = [
     "BadCommand",

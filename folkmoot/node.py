@@ -19,8 +19,8 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup, TaskStatus
 
-from folkmoot.core import loggers
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock

@@ -18,7 +18,7 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.version import __version__
 
 ROOT = Path(__file__).parent.parent

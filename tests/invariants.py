@@ -17,7 +17,9 @@ from collections.abc import Callable, Iterable
 from itertools import compress, islice, pairwise
 from typing import Any, TypeVar
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.snapshot_data import RecordKind
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.raft import Raft, Role
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
@@ -27,14 +29,14 @@ from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES, LogView
 from folkmoot.core.raft.membership import effective
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
-from folkmoot.core.replica.client_output import ClientOutput
-from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.replica.maintenance.scheduler import Maintenance
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
-from folkmoot.core.replica.read_queue import ReadQueue
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.replica.upkeep import Maintenance
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.output import ClientOutput
+from folkmoot.core.replica.serving.read_queue import ReadQueue
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import ClientSession
 from folkmoot.core.session.pipeline import Pipeline
@@ -43,9 +45,8 @@ from folkmoot.core.session.resources import Target, Targets
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
-from folkmoot.core.snapshot_data import RecordKind
-from folkmoot.core.sorted_keys import _BUCKET, SortedKeys
 from folkmoot.core.state import signature
+from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.context import _NOBODY, EntryContext
 from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
 from folkmoot.core.state.deadlock import BlockedTasks
@@ -53,7 +54,6 @@ from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.core.state.fault_votes import Findings
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.owned_items import OwnedItems
-from folkmoot.core.state.quotas import Quotas
 from folkmoot.core.state.resource import UNTRACKED, Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import ResourceTypes
@@ -66,32 +66,33 @@ from folkmoot.core.storage.segment import Segment
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import ItemsFile
-from folkmoot.core.unacknowledged_bytes import weight_of_events
-from folkmoot.primitives import _held_machine, queue_machine
-from folkmoot.primitives._cursors import Cursors
-from folkmoot.primitives._grant_queue import GrantQueue, Tokens
-from folkmoot.primitives._held_machine import HeldMachine
-from folkmoot.primitives._queue_order import QueueOrder
-from folkmoot.primitives._subscriptions import KEY, Subscriptions
-from folkmoot.primitives._topic_messages import Retained
-from folkmoot.primitives._waiting_machine import WaitList, _Wants
-from folkmoot.primitives.barrier_machine import BarrierMachine
-from folkmoot.primitives.counter_machine import CounterMachine
-from folkmoot.primitives.double_barrier_machine import DoubleBarrierMachine
-from folkmoot.primitives.election_machine import ElectionMachine
-from folkmoot.primitives.latch_machine import LatchMachine
-from folkmoot.primitives.list_machine import ListMachine
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.map_machine import MapMachine
-from folkmoot.primitives.queue_machine import QueueMachine
-from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.core.util.sorted_keys import _BUCKET, SortedKeys
+from folkmoot.primitives.base import grant_machine as _held_machine
+from folkmoot.primitives.base.grant_machine import HeldMachine
+from folkmoot.primitives.base.grant_queue import GrantQueue, Tokens
+from folkmoot.primitives.base.waiting_machine import WaitList, _Wants
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
+from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
+from folkmoot.primitives.coordination.election_machine import ElectionMachine
+from folkmoot.primitives.coordination.latch_machine import LatchMachine
+from folkmoot.primitives.data.counter_machine import CounterMachine
+from folkmoot.primitives.data.list_machine import ListMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.messaging import queue_machine
+from folkmoot.primitives.messaging._cursors import Cursors
+from folkmoot.primitives.messaging._queue_order import QueueOrder
+from folkmoot.primitives.messaging._topic_messages import Retained
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
+from folkmoot.primitives.watching.subscription_table import KEY, Subscriptions
 from folkmoot.transport.codec import pack
 
 T = TypeVar("T")
 CHECKS: dict[type, Callable[[Any], None]] = {}
 
 _RAFT = "tests/sim/checks/consensus.py"
-_WATCHES = "tests/primitives/test_watch.py"
+_WATCHES = "tests/primitives/watching/test_watch.py"
 HELD_BY = {
     "Congestion": "tests/core/session/test_congestion.py",
     "AesCipher": "tests/sim/checks/encryption.py",
@@ -100,25 +101,25 @@ HELD_BY = {
     "Handshakes": "tests/e2e/test_handshakes.py",
     "Tls": "tests/transport/test_tls.py",
     "AuditTrail": "tests/e2e/test_access.py",
-    "Authorizer": "tests/core/state/test_access.py",
-    "AccessControl": "tests/core/replica/test_gatekeeper.py",
-    "PolicyCommands": "tests/core/state/test_access.py",
+    "Authorizer": "tests/core/state/access/test_access.py",
+    "AccessControl": "tests/core/replica/serving/test_access_control.py",
+    "PolicyCommands": "tests/core/state/access/test_access.py",
     # What never happens, or happens once: seen over time, not in one moment.
-    "BackgroundTask": "tests/test_cluster.py",
+    "BackgroundTask": "tests/api/test_cluster.py",
     "Call": "tests/sync/test_threads.py",
     "SessionDriver": "tests/core/client/test_client.py",
     "Client": "tests/core/client/test_client.py",
     "Simulation": "tests/testing/test_simulation.py",
-    "Wakeup": "tests/core/test_wakeup.py",
-    "Waiter": "tests/core/test_wakeup.py",
+    "Wakeup": "tests/core/runtime/test_wakeup.py",
+    "Waiter": "tests/core/runtime/test_wakeup.py",
     "Elections": _RAFT,
     "Follower": _RAFT,
     "Configuration": "tests/core/raft/test_membership.py",
     "LeaderReads": "tests/sim/checks/reads.py",
     "ForwardedReads": "tests/core/raft/test_bugs_reads.py",
     "Transfer": "tests/core/raft/test_rules_elections.py",
-    "AnswerFrame": "tests/core/replica/test_client_output.py",
-    "Backlog": "tests/core/replica/test_client_turns.py",
+    "AnswerFrame": "tests/core/replica/serving/test_output.py",
+    "Backlog": "tests/core/replica/serving/test_backlog.py",
     "SessionDelivery": "tests/sim/checks/events.py",
     "Reserve": "tests/core/replica/test_storage_full.py",
     "SpaceMonitor": "tests/core/replica/test_storage_full.py",
@@ -130,8 +131,8 @@ HELD_BY = {
     "IncomingLinks": "tests/core/server/test_incoming_links.py",
     "OwnCluster": "tests/core/session/test_own_cluster.py",
     "EventChain": "tests/sim/checks/events.py",
-    "MemberLifecycle": "tests/core/replica/test_greeting.py",
-    "MemberChanges": "tests/core/replica/test_member_changes.py",
+    "MemberLifecycle": "tests/core/replica/membership/test_handshake.py",
+    "MemberChanges": "tests/core/replica/membership/test_changes.py",
     "Peers": "tests/e2e/test_changing_members.py",
     "SignsOfLife": "tests/core/session/test_session_life.py",
     "SessionClient": "tests/core/session/test_session_model.py",
@@ -143,7 +144,7 @@ HELD_BY = {
     "CommandRunner": "tests/core/state/test_multiplexer_faults.py",
     "EntryFrame": "tests/core/state/test_multiplexer_deadlines.py",
     "Machine": "tests/core/state/test_hash_seeds.py",
-    "ResourceTypes": "tests/core/replica/test_admission.py",
+    "ResourceTypes": "tests/core/replica/serving/test_admission.py",
     "Restore": "tests/core/state/test_snapshot_freeze.py",
     "Journal": "tests/core/state/test_journal.py",
     # Of files: checked wherever one is read, and by cutting and damaging them.
@@ -171,11 +172,11 @@ HELD_BY = {
     "FrameReader": "tests/transport/test_frame.py",
     "Lane": "tests/transport/test_memory.py",
     "UncancelledTasks": "tests/transport/test_links.py",
-    "Waiters": "tests/primitives/test_counter_machine.py",
+    "Waiters": "tests/primitives/data/test_counter_machine.py",
     # Of proxies.
-    "Claim": "tests/primitives/test_guarded_grant.py",
+    "Claim": "tests/primitives/base/test_guarded_grant.py",
     "Watch": _WATCHES,
-    "Subscription": "tests/primitives/test_topic.py",
+    "Subscription": "tests/primitives/messaging/test_topic.py",
     "_Race": "tests/testing/test_wait_any.py",
 }
 """The tests that hold the invariants of the other classes."""

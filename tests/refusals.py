@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import commands_header
 from folkmoot.core.errors import Overloaded
-from folkmoot.core.replica.command_gate import CommandGate
+from folkmoot.core.protocol.client_frames import commands_header
+from folkmoot.core.replica.serving.command_gate import CommandGate
 
 
 @contextmanager

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 import folkmoot
+from folkmoot.api.cluster import Cluster
 from folkmoot.cli.app import COMMANDS
-from folkmoot.cli.resources import describe, look_up
-from folkmoot.cluster import Cluster
+from folkmoot.cli.contents.resources import describe, look_up
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 from tests.tables import TABLES

@@ -22,7 +22,7 @@ import pytest
 import folkmoot
 from benchmarks import sizes
 from folkmoot.core.config import NodeConfig, StorageConfig
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
 from tests.faults.wire import members
 

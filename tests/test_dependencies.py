@@ -20,7 +20,7 @@ def test_released_extras_still_exist():
 
 def test_cryptography_and_cronsim_are_imported_lazily():
     program = """
-import sys, folkmoot.cli.app, folkmoot.occurrences, folkmoot.sync
+import sys, folkmoot.cli.app, folkmoot.api.occurrences, folkmoot.sync
 with folkmoot.sync.open("memory://") as cluster, cluster.lock("a"):
     print(sorted({"cryptography", "cronsim"} & sys.modules.keys()))
 """

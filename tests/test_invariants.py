@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from folkmoot.core.sorted_keys import SortedKeys
+from folkmoot.core.util.sorted_keys import SortedKeys
 from tests.invariants import _IS_WALKED, CHECKS, HELD_BY, LEAVES, check
 from tests.sim.options import Options
 from tests.sim.simulation import Simulation

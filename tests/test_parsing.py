@@ -4,10 +4,10 @@ import click
 import pytest
 
 import folkmoot
-from folkmoot import config_sources
-from folkmoot.cli.argument_types import SECONDS, Days, Size
-from folkmoot.cli.options import Options
-from folkmoot.config_sources import (
+from folkmoot.cli.common.argument_types import SECONDS, Days, Size
+from folkmoot.cli.common.options import Options
+from folkmoot.settings import config_sources
+from folkmoot.settings.config_sources import (
     SETTINGS,
     build,
     from_assignments,

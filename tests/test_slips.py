@@ -11,7 +11,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import instead
 
 pytestmark = pytest.mark.anyio
 

@@ -12,8 +12,8 @@ import anyio
 
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Conversation
-from folkmoot.core.client_frames import DIRECTORY
 from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unavailable, UsageError
+from folkmoot.core.protocol.client_frames import DIRECTORY
 
 TRANSFER_TIMEOUT_S = 3.0
 

@@ -26,7 +26,6 @@ from folkmoot.admin.http import (
 )
 from folkmoot.admin.page_data import VIEWS, Members, Parameters
 from folkmoot.admin.questions import Caller, Conversation
-from folkmoot.core.client_frames import DIRECTORY
 from folkmoot.core.errors import (
     CommandError,
     FolkmootError,
@@ -36,7 +35,8 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
-from folkmoot.core.state.policy import LOCAL
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.transport.address import format_address, origin_of
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from folkmoot.admin.data_sources import Source, source_to_edit
 from folkmoot.admin.data_values import Encoding, encoding_of, parse_integer
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Conversation
-from folkmoot.core.codec_record import CODEC_KEY, CODEC_LEVEL, CodecClaim
 from folkmoot.core.errors import ConditionFailed, FolkmootError, OutcomeUnknown, UsageError
-from folkmoot.core.levels import PROGRAM, level_of
-from folkmoot.primitives.map_machine import KEEP
+from folkmoot.core.protocol.codec_record import CODEC_KEY, CODEC_LEVEL, CodecClaim
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.primitives.maps.map_machine import KEEP
 from folkmoot.transport.codec import pack
 
 _TREE_PATH = re.compile(r"(/[^/]+)+")

@@ -11,8 +11,8 @@ import attrs
 
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Conversation
-from folkmoot.core.client_frames import DIRECTORY
 from folkmoot.core.errors import ConditionFailed, UsageError
+from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.transport.codec import pack
 
 PAGE_ROWS = 50

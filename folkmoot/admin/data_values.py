@@ -15,11 +15,11 @@ from anyio import to_thread
 
 from folkmoot.admin.data_sources import Source
 from folkmoot.admin.page_data import Parameters
+from folkmoot.api.stored_values import AmbiguousCodec, StoredCodec, choose_codec
 from folkmoot.core.errors import UsageError
-from folkmoot.primitives import json_form
-from folkmoot.primitives._values import DecodeError
-from folkmoot.primitives.counter_map_machine import INT_MAX
-from folkmoot.stored_values import AmbiguousCodec, StoredCodec, choose_codec
+from folkmoot.primitives.maps.counter_map_machine import INT_MAX
+from folkmoot.primitives.values import json_form
+from folkmoot.primitives.values.encoding import DecodeError
 
 PREVIEW_BYTES_MAX = 2 << 10
 PREVIEW_CHARS_MAX = 200

@@ -19,7 +19,7 @@ import attrs
 import h11
 from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, TaskStatus
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, TooLarge, UsageError
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials

@@ -17,7 +17,7 @@ import anyio
 import attrs
 
 from folkmoot.admin.questions import Conversation
-from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.api.explanation import Explanation, explanation
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -27,14 +27,14 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     UsageError,
 )
-from folkmoot.core.replica.gatekeeper import UNNAMED
-from folkmoot.core.replica.session_listing import OWNERS_MAX
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.replica.admin.session_requests import OWNERS_MAX
+from folkmoot.core.replica.serving.access_control import UNNAMED
 from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.journal import LOSSES
-from folkmoot.explanation import Explanation, explanation
-from folkmoot.primitives.read_write_lock_machine import ALL
+from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge

@@ -13,7 +13,8 @@ from typing import Any, Self
 import anyio
 import attrs
 
-from folkmoot.core.client_frames import (
+from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
+from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
     SECRET_BYTES,
     FrameType,
@@ -22,10 +23,9 @@ from folkmoot.core.client_frames import (
     encode_commands,
     hello_frame,
 )
-from folkmoot.core.errors import FolkmootError, OutcomeUnknown, Unavailable, from_wire
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.server import Server
-from folkmoot.core.state.policy import EVERYTHING
+from folkmoot.core.state.access.policy import EVERYTHING
 from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.frame import FrameReader, encode_frame
 

@@ -10,7 +10,7 @@ from typing import NoReturn
 def main() -> NoReturn:
     """Run the command that the process was started with; exit as it says."""
     from folkmoot.cli.app import run
-    from folkmoot.cli.platforms import available_signals
+    from folkmoot.cli.common.platforms import available_signals
 
     for number in available_signals("SIGTERM", "SIGHUP"):
         if signal.getsignal(number) is signal.SIG_DFL:  # `nohup` has it ignored

@@ -7,8 +7,8 @@ import sys
 
 import click
 
-from folkmoot.cli.invocation import completion_variable, program_name
-from folkmoot.cli.options import CliCommand, Options
+from folkmoot.cli.common.invocation import completion_variable, program_name
+from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.version import __version__
 
 

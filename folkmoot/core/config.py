@@ -15,9 +15,9 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.types import NodeId
-from folkmoot.core.usage_hints import instead
 
 _TRAVELS = 16 << 20
 """The largest bound of whatever travels in one frame: a link between members closes at 64 MiB

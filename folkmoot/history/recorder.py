@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from folkmoot.core import loggers
 from folkmoot.core.client.resource import ReadCall
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation

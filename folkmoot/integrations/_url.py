@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from folkmoot.url import URL_VARIABLE, configured_url
+from folkmoot.api.url import URL_VARIABLE, configured_url
 
 
 def find_url(own: str | None = None, setting: str = "url") -> str | None:

@@ -29,7 +29,7 @@ from folkmoot import (
     OperationTimeout,
     UsageError,
 )
-from folkmoot.core.parsing import parse_duration
+from folkmoot.core.util.parsing import parse_duration
 from folkmoot.integrations._url import find_url
 
 T = TypeVar("T")

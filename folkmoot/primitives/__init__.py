@@ -3,29 +3,29 @@
 from __future__ import annotations
 
 from folkmoot.core.state.machine import Machine
-from folkmoot.primitives.barrier_machine import BarrierMachine
-from folkmoot.primitives.counter_machine import CounterMachine
-from folkmoot.primitives.counter_map_machine import CounterMapMachine
-from folkmoot.primitives.double_barrier_machine import DoubleBarrierMachine
-from folkmoot.primitives.election_machine import ElectionMachine
-from folkmoot.primitives.group_machine import GroupMachine
-from folkmoot.primitives.id_generator_machine import IdGeneratorMachine
-from folkmoot.primitives.latch_machine import LatchMachine
-from folkmoot.primitives.list_machine import ListMachine
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.map_machine import MapMachine
-from folkmoot.primitives.multi_map_machine import MultiMapMachine
-from folkmoot.primitives.queue_machine import QueueMachine
-from folkmoot.primitives.rate_limiter_machine import RateLimiterMachine
-from folkmoot.primitives.read_write_lock_machine import ReadWriteLockMachine
-from folkmoot.primitives.registry_machine import RegistryMachine
-from folkmoot.primitives.schedule_machine import ScheduleMachine
-from folkmoot.primitives.semaphore_machine import SemaphoreMachine
-from folkmoot.primitives.set_machine import SetMachine
-from folkmoot.primitives.sorted_map_machine import SortedMapMachine
-from folkmoot.primitives.topic_machine import TopicMachine
-from folkmoot.primitives.tree_machine import TreeMachine
-from folkmoot.primitives.value_machine import ValueMachine
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
+from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
+from folkmoot.primitives.coordination.election_machine import ElectionMachine
+from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.coordination.latch_machine import LatchMachine
+from folkmoot.primitives.coordination.registry_machine import RegistryMachine
+from folkmoot.primitives.data.counter_machine import CounterMachine
+from folkmoot.primitives.data.id_generator_machine import IdGeneratorMachine
+from folkmoot.primitives.data.list_machine import ListMachine
+from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
+from folkmoot.primitives.data.set_machine import SetMachine
+from folkmoot.primitives.data.tree_machine import TreeMachine
+from folkmoot.primitives.data.value_machine import ValueMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.locking.rate_limiter_machine import RateLimiterMachine
+from folkmoot.primitives.locking.read_write_lock_machine import ReadWriteLockMachine
+from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
+from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
+from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
 
 BUILTIN_MACHINES: tuple[type[Machine], ...] = (
     MapMachine,
@@ -54,8 +54,9 @@ BUILTIN_MACHINES: tuple[type[Machine], ...] = (
 )
 """What every server knows without being told; others are registered beside them.
 
-Of the type "read_write_lock", say, `primitives/read_write_lock.py` has the proxy `ReadWriteLock`,
-and `Cluster.read_write_lock` returns one. `tests/test_adding.py` says what else belongs to it.
+Of the type "read_write_lock", say, `primitives/locking/read_write_lock.py` has the proxy
+`ReadWriteLock`, and `Cluster.read_write_lock` returns one. `tests/test_adding.py` says what else
+belongs to it.
 """
 
 

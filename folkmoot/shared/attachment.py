@@ -7,8 +7,8 @@ import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from folkmoot.core import real_time
 from folkmoot.core.errors import StorageError
+from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine
 from folkmoot.shared import directory
 from folkmoot.shared.boot import Mode

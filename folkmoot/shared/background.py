@@ -13,10 +13,10 @@ from pkgutil import resolve_name
 
 import anyio
 
-from folkmoot.cli.garbage_collector import collect_rarely, keep_giving_back, set_aside
-from folkmoot.core import loggers
 from folkmoot.core.config import NodeConfig, StorageConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
+from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
 from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
 from folkmoot.shared.control import ServerInfo

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 import anyio
 import attrs
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.version import __version__
 from folkmoot.shared import sockets
 from folkmoot.shared.layout import Layout

@@ -12,9 +12,9 @@ import anyio
 import attrs
 from anyio.abc import TaskStatus
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
-from folkmoot.core.state.policy import LOCAL
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.node import Node
 from folkmoot.shared import directory, sockets
 from folkmoot.shared.control import ServerInfo, query

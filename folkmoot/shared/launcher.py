@@ -13,8 +13,8 @@ from pathlib import Path
 
 import anyio
 
-from folkmoot.core import real_time
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
+from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
 from folkmoot.shared.layout import POLL_S, Layout

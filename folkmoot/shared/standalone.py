@@ -11,8 +11,9 @@ from typing import Self
 import anyio
 import attrs
 
-from folkmoot.core import loggers
+from folkmoot.api.url import DEFAULT_PORT
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.raft import Configuration
 from folkmoot.core.server.server import Server
@@ -24,7 +25,6 @@ from folkmoot.shared.host import Host, take_over
 from folkmoot.shared.layout import Layout
 from folkmoot.shared.path_claim import check_not_replaced
 from folkmoot.transport.address import format_address, parse_address
-from folkmoot.url import DEFAULT_PORT
 
 DEFAULT_PEER_PORT = 7410
 

@@ -10,10 +10,11 @@ from contextlib import asynccontextmanager
 import anyio
 from anyio.abc import UNIXSocketStream
 
-from folkmoot.core import real_time
+from folkmoot.api.url import shared_path
 from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
+from folkmoot.core.runtime import real_time
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.state.policy import LOCAL
 from folkmoot.shared import sockets
 from folkmoot.shared.attachment import Attachment
 from folkmoot.transport.address import cause_of
@@ -22,7 +23,6 @@ from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.link import Link, Listener, OnLink, Receiver, Transport
 from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.stream_link import StreamLink
-from folkmoot.url import shared_path
 
 RETRY_S = 1.0
 """The pause after a server failed to start."""

@@ -13,10 +13,10 @@ import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from folkmoot import opening as _opening
+from folkmoot.api import opening as _opening
 from folkmoot.core.config import ClientConfig
+from folkmoot.core.diagnostics.usage_hints import explained
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.usage_hints import explained
 from folkmoot.sync import generated
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.generated import *  # noqa: F403 - all that stand for asynchronous ones

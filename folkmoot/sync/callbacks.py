@@ -7,10 +7,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, ParamSpec, Protocol, Self, TypeVar
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
-from folkmoot.core.usage_hints import instead
-from folkmoot.primitives._watch import Asking
-from folkmoot.primitives.callbacks import CLOSED, Stream, check_callback, next_item
+from folkmoot.primitives.watching.callbacks import CLOSED, Stream, check_callback, next_item
+from folkmoot.primitives.watching.watch import Asking
 from folkmoot.sync import thread
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import Reader

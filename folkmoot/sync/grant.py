@@ -27,11 +27,15 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeV
 from weakref import finalize
 
 from folkmoot.core.client.blocks import Statements
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
-from folkmoot.core.usage_hints import instead
-from folkmoot.primitives import _guarded_grant, _held, election, locks, queue, schedule
-from folkmoot.primitives._guarded_grant import WrongFunction
+from folkmoot.primitives.base import grant_proxy as _held
+from folkmoot.primitives.base import guarded_grant as _guarded_grant
+from folkmoot.primitives.base.guarded_grant import WrongFunction
+from folkmoot.primitives.coordination import election
+from folkmoot.primitives.locking import locks
+from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
@@ -48,7 +52,7 @@ from folkmoot.sync.thread import (
 )
 
 if TYPE_CHECKING:
-    from folkmoot.cluster import Cluster as AsyncCluster
+    from folkmoot.api.cluster import Cluster as AsyncCluster
 
 
 V = TypeVar("V")

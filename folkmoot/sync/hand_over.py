@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from types import TracebackType
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
-from folkmoot.core.usage_hints import instead
 from folkmoot.sync.proxy import ClusterBase
 
 

@@ -6,10 +6,10 @@ import asyncio
 from functools import partial
 from weakref import WeakSet, ref
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
 from folkmoot.core.session.requests import CLOSED, Ending
-from folkmoot.primitives._guarded_grant import Grant, claim_of
+from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import open_sessions

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from folkmoot.core import native
+from folkmoot.core.runtime import native
 
 
 class Gate(Protocol):

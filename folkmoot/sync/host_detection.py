@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sys
 
-from folkmoot.core import native
 from folkmoot.core.errors import UsageError
+from folkmoot.core.runtime import native
 from folkmoot.sync.host import Host
 
 

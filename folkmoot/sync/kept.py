@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterable
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar, Unpack
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
-from folkmoot.core.usage_hints import instead
-from folkmoot.primitives import _kept, group, registry
-from folkmoot.primitives._options import ReadOptions, WriteOptions
-from folkmoot.primitives._watch import BUFFER_EVENTS, Resync
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.coordination import _ephemeral_entry as _kept
+from folkmoot.primitives.coordination import group, registry
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync
 from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.statement import watched

@@ -13,7 +13,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
 
-from folkmoot.core import loggers, native
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.runtime import native
 from folkmoot.sync.host import Gate, Host
 
 WAITING_MAX = 10_000

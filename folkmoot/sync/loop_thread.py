@@ -14,8 +14,8 @@ from functools import partial
 from importlib import import_module
 from queue import Empty
 
-from folkmoot.core import native, real_time
 from folkmoot.core.errors import ClosedError, FolkmootError
+from folkmoot.core.runtime import native, real_time
 from folkmoot.sync.host import Host
 from folkmoot.sync.log_thread import forward_logs
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from folkmoot.core import native
+from folkmoot.core.runtime import native
 from folkmoot.sync.host import Gate
 from folkmoot.sync.process import this_process
 

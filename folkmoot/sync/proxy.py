@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 import anyio
 
-from folkmoot.core import loggers
+from folkmoot.api.surroundings import SURROUNDINGS
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
-from folkmoot.core.usage_hints import instead
-from folkmoot.surroundings import SURROUNDINGS
 from folkmoot.sync import thread
 from folkmoot.sync.statement import unless_left, watched
 
 if TYPE_CHECKING:
-    from folkmoot.cluster import Cluster as AsyncCluster
+    from folkmoot.api.cluster import Cluster as AsyncCluster
 
 A = TypeVar("A")
 R = TypeVar("R")

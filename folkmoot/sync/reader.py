@@ -9,10 +9,11 @@ import attrs
 
 from folkmoot.core.client import observers
 from folkmoot.core.session.effects import StateChange
-from folkmoot.primitives import _watch, topic
-from folkmoot.primitives._subscription import Gap
-from folkmoot.primitives._watch import Resync
-from folkmoot.primitives.topic import Message, TopicItem
+from folkmoot.primitives.messaging import topic
+from folkmoot.primitives.messaging.topic import Message, TopicItem
+from folkmoot.primitives.watching import watch as _watch
+from folkmoot.primitives.watching.subscription import Gap
+from folkmoot.primitives.watching.watch import Resync
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.proxy import ClusterBase, Reader

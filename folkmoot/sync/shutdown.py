@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 import anyio
 
-from folkmoot.core import native
+from folkmoot.core.runtime import native
 from folkmoot.sync.host import Caller
 from folkmoot.sync.log_thread import LOG_WITHIN_S
 from folkmoot.sync.process import ON_START, Process, this_caller, this_process

@@ -21,8 +21,8 @@ from contextlib import suppress
 from functools import partial
 from typing import NoReturn, TypeVar
 
+from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
-from folkmoot.core.usage_hints import warn
 from folkmoot.sync.blocks import update_request
 from folkmoot.sync.call import Call, present_call
 from folkmoot.sync.host import Caller, Host

@@ -1,4 +1,4 @@
-"""Transactions of threads (see `folkmoot/transaction.py`)."""
+"""Transactions of threads (see `folkmoot/api/transaction.py`)."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
-from folkmoot.core.usage_hints import instead
 from folkmoot.sync.grant import Grant, counterpart_of
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Delivery
 from folkmoot.sync.thread import present_call
 
 if TYPE_CHECKING:
+    from folkmoot.api.transaction import Outcome
     from folkmoot.core.client.resource import Fence
     from folkmoot.core.types import Duration
-    from folkmoot.transaction import Outcome
 
 P = ParamSpec("P")
 R = TypeVar("R")

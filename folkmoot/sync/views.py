@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, Self, TypeVar
 
+from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration
-from folkmoot.core.usage_hints import instead
-from folkmoot.primitives import views
-from folkmoot.primitives.view_contents import (
+from folkmoot.primitives.maps import views
+from folkmoot.primitives.maps.view_contents import (
     Contents,
     Deferred,
     MapContents,
@@ -22,7 +22,7 @@ from folkmoot.primitives.view_contents import (
     State,
     ValueContents,
 )
-from folkmoot.primitives.view_follower import Follower
+from folkmoot.primitives.maps.view_follower import Follower
 from folkmoot.sync import thread
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase

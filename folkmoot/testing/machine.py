@@ -20,8 +20,8 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.errors import CommandError
+from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.answers import carry
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import wrong_kind
@@ -93,7 +93,7 @@ class MachineHarness:
         self.events: list[Event] = []
         self.ended: set[int] = set()
         self.choices: set[tuple[int, int]] = set()
-        """Of several requests of a session one was fulfilled: see core/choice.py."""
+        """Of several requests of a session one was fulfilled: see core/protocol/choice.py."""
         self._is_trying = False
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:

@@ -12,7 +12,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.snapshot_data import ONE
+from folkmoot.core.protocol.snapshot_data import ONE
 from folkmoot.core.state.machine import Machine, Retention
 from folkmoot.transport.codec import pack, unpack
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import attrs
 
 import folkmoot.sync
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 
 READY_S = 30.0
 

@@ -31,6 +31,7 @@ from math import prod
 from random import Random
 from typing import Any, Generic, Self, TypeVar
 
+from folkmoot.api.surroundings import SURROUNDINGS, Surroundings
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, Member, NodeConfig, StorageConfig
 from folkmoot.core.errors import (
@@ -47,7 +48,6 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
-from folkmoot.surroundings import SURROUNDINGS, Surroundings
 from folkmoot.testing.virtual_time import ENDS_WITHIN_S, Host, VirtualLoop
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 

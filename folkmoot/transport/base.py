@@ -28,7 +28,7 @@ from typing import Self
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import RemoteProtocolError, UsageError
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.link import (

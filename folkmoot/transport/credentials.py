@@ -28,8 +28,8 @@ from typing import Any, Literal
 
 import attrs
 
-from folkmoot.core import loggers
 from folkmoot.core.config import TlsConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
 
 logger = loggers.transport

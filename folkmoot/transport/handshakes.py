@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.transport.address import cause_of, origin_of
 from folkmoot.transport.refusal_log import RefusalLog
 

@@ -39,7 +39,7 @@ from weakref import WeakValueDictionary
 import anyio
 from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, ConnectionLost
 from folkmoot.transport.address import (
     cause_of,

@@ -12,8 +12,8 @@ from folkmoot.admin import AdminApp
 from folkmoot.admin.app import _DATA_PATHS
 from folkmoot.admin.data_sources import KINDS
 from folkmoot.admin.questions import Conversation
+from folkmoot.api.stored_values import describe_stored, record_codec
 from folkmoot.core.client.client import Client
-from folkmoot.stored_values import describe_stored, record_codec
 
 pytestmark = pytest.mark.anyio
 
@@ -294,5 +294,5 @@ async def test_a_retried_dead_letter_cannot_be_discarded(console, cluster):
 def test_the_app_imports_neither_the_node_nor_the_browser():
     program = "import sys, folkmoot.admin; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    unwanted = "folkmoot.node", "folkmoot.admin.data", "folkmoot.stored_values"
+    unwanted = "folkmoot.node", "folkmoot.admin.data", "folkmoot.api.stored_values"
     assert [name for name in modules if name.startswith(unwanted)] == []

@@ -14,11 +14,11 @@ import folkmoot
 from folkmoot.admin import AdminApp, page_data
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.client.client import Client
-from folkmoot.core.replica.gatekeeper import AccessControl
+from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.timings import SLOT_S
-from folkmoot.core.state.policy import LOCAL
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.primitives.map_machine import MapMachine
+from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.views.members import merge as real_merge
 
 pytestmark = pytest.mark.anyio
@@ -180,7 +180,7 @@ async def test_nor_the_names_of_what_differs(
         with monkeypatch.context() as as_administrator:
             told = [{"name": "wages", "members": [2], "index": 5}]
             as_administrator.setattr(
-                "folkmoot.core.replica.state_comparison._named", lambda *_: told
+                "folkmoot.core.replica.maintenance.state_comparison._named", lambda *_: told
             )
             assert "wages" in str(await members.look(talk))
         assert "wages" not in str(await members.look(talk))
@@ -236,7 +236,8 @@ async def test_machines_that_say_or_count_too_much(
     found = await ask(node, f"GET /page/session?id={client.session_id}")
     assert (len(found["owns"]), found["is_cut"]) == (1, True)
     monkeypatch.setattr(
-        "folkmoot.primitives._subscriptions.Subscriptions.everybody", lambda _: int("PLANTED")
+        "folkmoot.primitives.watching.subscription_table.Subscriptions.everybody",
+        lambda _: int("PLANTED"),
     )
     trouble = (await ask(node, "GET /page/resource?name=a"))["resource"]["trouble"]
     assert trouble == "its `describe` fails: `folkmoot inspect` says how"

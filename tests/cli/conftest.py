@@ -10,7 +10,7 @@ from anyio.from_thread import start_blocking_portal
 import folkmoot.sync
 from folkmoot import Node, NodeConfig
 from folkmoot.cli import app
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ import click
 import pytest
 
 from folkmoot.cli import app
-from folkmoot.cli.options import CliCommand, Options
-from folkmoot.cli.report import wants_json
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.common.report import wants_json
 
 LAZY = {
     "rich",
@@ -193,7 +193,7 @@ def test_every_error_is_one_json_object_on_stderr_where_json_was_asked_for(
 def test_a_warning_of_the_client_is_told_but_not_beside_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    from folkmoot.cli.connect import telling_warnings
+    from folkmoot.cli.common.connect import telling_warnings
 
     for as_json, said in ((False, "folkmoot: nobody answers\n"), (True, "")):
         options = Options()

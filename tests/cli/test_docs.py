@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from folkmoot.cli.app import COMMANDS
-from folkmoot.cli.exits import ExitCode
-from folkmoot.config_sources import SETTINGS
+from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core import config
+from folkmoot.settings.config_sources import SETTINGS
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
 BEGIN, END = (

@@ -11,9 +11,9 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.tcp import TcpTransport
+from tests.api.test_cluster import Shop
 from tests.conformance.threads import Threaded
 from tests.core.standalone import Standalone
-from tests.test_cluster import Shop
 
 Join = Callable[[], Any]
 MACHINES = [*BUILTIN_MACHINES, Shop]

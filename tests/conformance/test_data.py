@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 import folkmoot
+from tests.api.test_cluster import Shop
 from tests.conformance.conftest import Join
 from tests.core.standalone import Standalone
-from tests.test_cluster import Shop
 
 pytestmark = pytest.mark.anyio
 

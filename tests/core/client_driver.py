@@ -5,9 +5,14 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from folkmoot.core.batch import COMMANDS_HEADER
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, decode_operations
 from folkmoot.core.config import ClientConfig
+from folkmoot.core.protocol.batch import COMMANDS_HEADER
+from folkmoot.core.protocol.client_frames import (
+    PROTOCOL_VERSION,
+    FrameType,
+    decode,
+    decode_operations,
+)
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from folkmoot.core.errors import FolkmootError, NotAMember, RemoteProtocolError
-from folkmoot.core.replica.greeting import Met
+from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader

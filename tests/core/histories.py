@@ -12,10 +12,10 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Batch, Group, Kind, decode_batch, encode_batch
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.snapshot_data import RecordKey
+from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch, encode_batch
+from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.snapshot_data import RecordKey
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer

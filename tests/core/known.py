@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from folkmoot.core.levels import Calls, Levels, calls_of
+from folkmoot.core.protocol.levels import Calls, Levels, calls_of
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.resource_directory import shapes_of
 

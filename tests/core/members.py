@@ -17,21 +17,21 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Batch, Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig, NodeConfig, StorageConfig
 from folkmoot.core.config import Member as MemberConfig
 from folkmoot.core.errors import NotAMember, RemoteProtocolError, StorageFull, Unavailable
-from folkmoot.core.identity import NO_CLUSTER, Identity
-from folkmoot.core.levels import Calls
+from folkmoot.core.protocol.batch import Batch, Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
+from folkmoot.core.protocol.levels import Calls
+from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.raft import Configuration, Raft, Role, Write
 from folkmoot.core.raft.membership import MemberInfo
-from folkmoot.core.replica.founding import new_identity
+from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.server.joining import identity_of
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.jobs import Job
-from folkmoot.core.snapshot_data import Frozen
 from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -8,13 +8,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
-from folkmoot.core.batch import Group, Kind, decode_batch, encode_batch
-from folkmoot.core.client_frames import decode_operations, encode_commands
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConditionFailed, ConfigError, NotHeld, RemoteProtocolError
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.replica.admission import admitted
-from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
+from folkmoot.core.protocol.client_frames import decode_operations, encode_commands
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.serving.admission import admitted
 from folkmoot.core.state.apply_results import Applied, Results
 from folkmoot.core.state.machine import Context, Machine, QueryContext, Registry, command, query
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -1,8 +1,8 @@
 """A deliberately dumb snapshot, in memory: dicts of everything, and nothing is ever packed.
 
-It stands in for the storage on both sides of core/snapshot_data.py: it takes batches and what the
-state froze, each in order, and is what a state is restored from. It checks on the way what the
-storage relies on: items are retained once, in order, and superseded once, while they live.
+It stands in for the storage on both sides of core/protocol/snapshot_data.py: it takes batches and
+what the state froze, each in order, and is what a state is restored from. It checks on the way what
+the storage relies on: items are retained once, in order, and superseded once, while they live.
 """
 
 import copy
@@ -11,12 +11,12 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
-from folkmoot.core.client_frames import decode_operations
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.snapshot_data import ONE, Frozen, Items, RecordKey, RecordKind
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
+from folkmoot.core.protocol.client_frames import decode_operations
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.snapshot_data import ONE, Frozen, Items, RecordKey, RecordKind
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core

@@ -18,8 +18,10 @@ from typing import Any, Self
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind, encode_batch
-from folkmoot.core.client_frames import (
+from folkmoot.core.config import LimitsConfig, limits_for_clients
+from folkmoot.core.errors import CommandError, FolkmootError, RemoteProtocolError
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, Kind, encode_batch
+from folkmoot.core.protocol.client_frames import (
     PROTOCOL_VERSION,
     FrameType,
     decode,
@@ -27,16 +29,14 @@ from folkmoot.core.client_frames import (
     encode,
     error_fields,
 )
-from folkmoot.core.config import LimitsConfig, limits_for_clients
-from folkmoot.core.errors import CommandError, FolkmootError, RemoteProtocolError
-from folkmoot.core.replica.admission import admitted
-from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.machine_versions import MemberTypes
-from folkmoot.core.replica.session_delivery import SessionDelivery
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.serving.admission import admitted
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.session_delivery import SessionDelivery
+from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_expire, encode_keep_alive, encode_open
-from folkmoot.core.wakeup import Wakeup
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Listener, Transport

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import anyio
 import pytest
 
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 
 
 @pytest.fixture(scope="module")

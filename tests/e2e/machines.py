@@ -8,8 +8,8 @@ from pathlib import Path
 
 import anyio
 
-from folkmoot.cli.members import ask, look
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.common.members import ask, look
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.errors import FolkmootError
 from folkmoot.views.members import ClusterView
 

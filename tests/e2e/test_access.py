@@ -15,11 +15,11 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot import certificates
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import LocalCluster, local_cluster
-from folkmoot.core.audit import Audited
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
+from folkmoot.settings import certificates
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

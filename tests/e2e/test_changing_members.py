@@ -13,18 +13,18 @@ import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.client.client import Client
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.server import joining
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
-from folkmoot.primitives.counter import Counter
+from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.codec import pack
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 

@@ -11,8 +11,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import local_cluster
 
 pytestmark = pytest.mark.e2e
 
@@ -45,7 +45,7 @@ def outcome(
         return code, error["applied"]
 
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("folkmoot.cli.output.Output.line", full)
+    monkeypatch.setattr("folkmoot.cli.common.output.Output.line", full)
     return outcome
 
 

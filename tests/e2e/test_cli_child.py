@@ -11,9 +11,9 @@ from pathlib import Path
 import anyio
 import pytest
 
-from folkmoot.cli.child import find, run_guarded
-from folkmoot.cli.exits import NotExecutable, NotFound
-from folkmoot.cli.running import Signals
+from folkmoot.cli.common.exits import NotExecutable, NotFound
+from folkmoot.cli.common.running import Signals
+from folkmoot.cli.jobs.child import find, run_guarded
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
@@ -172,8 +172,8 @@ async def test_when_we_are_killed_it_does_not_run_on_unguarded(tmp_path: Path) -
             sys.executable,
             "-c",
             "import anyio\n"
-            "from folkmoot.cli.child import run_guarded\n"
-            "from folkmoot.cli.running import Signals\n"
+            "from folkmoot.cli.jobs.child import run_guarded\n"
+            "from folkmoot.cli.common.running import Signals\n"
             f"command = ['sh', '-c', 'echo $$ > {pid_file}; exec sleep 60']\n"
             "times = {'grace_s': 5, 'stop_timeout_s': 5}\n"
             "anyio.run(lambda: run_guarded(command, {}, Signals(print), **times))",

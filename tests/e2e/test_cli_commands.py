@@ -22,11 +22,11 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.errors import Unavailable
-from folkmoot.primitives.latch import Latch
-from folkmoot.primitives.queue import Queue
+from folkmoot.primitives.coordination.latch import Latch
+from folkmoot.primitives.messaging.queue import Queue
 
 pytestmark = pytest.mark.e2e
 
@@ -369,7 +369,7 @@ def test_a_failure_after_a_discard_says_that_it_was_applied(
     def interrupted(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("folkmoot.cli.values.TypedValues.read", interrupted)
+    monkeypatch.setattr("folkmoot.cli.common.values.TypedValues.read", interrupted)
     done = run("queue", "dead", "discarded", "--discard", "--json")
     assert json.loads(done.err)["error"]["applied"] == "yes"
 
@@ -428,7 +428,7 @@ def test_a_registry_is_listed(
         assert run("registry", "shop", "").code == ExitCode.USAGE
         ill.set_metadata({"long": "x" * 500})
         monkeypatch.setattr(
-            "folkmoot.cli.output.Output.is_terminal",
+            "folkmoot.cli.common.output.Output.is_terminal",
             property(lambda _: True, lambda *_: None),
             raising=False,
         )

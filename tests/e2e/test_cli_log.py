@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.common.exits import ExitCode
 from tests.cli.directories import contents, small_cluster, write_directory
 
 pytestmark = pytest.mark.e2e

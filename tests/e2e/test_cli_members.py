@@ -16,7 +16,7 @@ import attrs
 import pytest
 
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.common.exits import ExitCode
 from tests.e2e.machines import Machines
 
 pytestmark = pytest.mark.e2e
@@ -320,7 +320,7 @@ def test_a_command_is_killed_sooner_where_servers_shorten_its_session(
     async def run_guarded(*_: object, grace_s: float, **__: object) -> int:
         return round(grace_s)
 
-    monkeypatch.setattr("folkmoot.cli.child.run_guarded", run_guarded)
+    monkeypatch.setattr("folkmoot.cli.jobs.child.run_guarded", run_guarded)
     operator.machines.start(1, "--set", "limits.session_timeout_max_s=30")
     done = operator.run("lock", "l", "--session-timeout", "100", "--grace", "10", "--", "true")
     assert (done.code, "so the grace is 3 s" in done.err) == (3, True)

@@ -13,9 +13,9 @@ import anyio
 import pytest
 
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.members import ask
-from folkmoot.cli.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.members import ask
+from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
 
 pytestmark = pytest.mark.e2e
 

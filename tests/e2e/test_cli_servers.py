@@ -22,9 +22,9 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import free_ports, plan, write_layout
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import free_ports, plan, write_layout
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.transport.refusal_log import LINES_MAX
 
 pytestmark = pytest.mark.e2e
@@ -307,7 +307,7 @@ def with_machine(folder: Path, monkeypatch: pytest.MonkeyPatch, at_import: str) 
     """Return the option for a machine whose module runs this line."""
     (folder / "app.py").write_text(
         f"import logging, os\n{at_import}\n"
-        "from folkmoot.primitives.counter_machine import CounterMachine\n"
+        "from folkmoot.primitives.data.counter_machine import CounterMachine\n"
         "class Mine(CounterMachine): type_name = 'app.mine'\n"
     )
     monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)

@@ -19,8 +19,14 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import LocalCluster, LocalServer, local_cluster, plan, write_layout
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import (
+    LocalCluster,
+    LocalServer,
+    local_cluster,
+    plan,
+    write_layout,
+)
 from folkmoot.core.errors import OutcomeUnknown, Unavailable
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]

@@ -27,7 +27,7 @@ from sqlalchemy.orm import Session
 from werkzeug.local import LocalProxy
 
 import folkmoot
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.integrations import sql
 
 pytestmark = pytest.mark.e2e

@@ -15,11 +15,11 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot import certificates
-from folkmoot.cli.members import ask
-from folkmoot.cli.processes import local_cluster
-from folkmoot.core import client_frames
+from folkmoot.cli.common.members import ask
+from folkmoot.cli.local.processes import local_cluster
+from folkmoot.core.protocol import client_frames
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
+from folkmoot.settings import certificates
 from tests.e2e.test_cli_secure import run
 from tests.e2e.test_monitoring import is_whole, until
 

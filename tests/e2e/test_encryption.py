@@ -9,7 +9,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli import app
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 
 pytestmark = pytest.mark.e2e
 VARIABLE = "FOLKMOOT_STORAGE_KEYRING"

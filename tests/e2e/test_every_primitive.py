@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.resources import describe
+from folkmoot.cli.contents.resources import describe
 from folkmoot.testing import Servers, three_servers
 from tests.tables import TABLES
 

@@ -14,9 +14,9 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.members import look
-from folkmoot.cli.processes import free_ports
-from folkmoot.url import addresses_of
+from folkmoot.api.url import addresses_of
+from folkmoot.cli.common.members import look
+from folkmoot.cli.local.processes import free_ports
 from tests.e2e.test_cli_servers import PROGRAM, run, until
 
 pytestmark = pytest.mark.e2e

@@ -18,7 +18,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown
 

@@ -11,8 +11,8 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import free_ports
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.cli.local.processes import free_ports
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from tests.e2e.test_cli_servers import PROGRAM, until
 
 pytestmark = pytest.mark.e2e

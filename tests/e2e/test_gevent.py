@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 
 pytestmark = pytest.mark.e2e
 

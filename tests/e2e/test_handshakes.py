@@ -26,13 +26,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from folkmoot import certificates
-from folkmoot.cli.processes import plan
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import NodeConfig, TlsConfig
 from folkmoot.core.errors import ConnectionLost
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.server import incoming_links
 from folkmoot.node import Node
+from folkmoot.settings import certificates
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.descriptors import raise_limit
@@ -64,7 +64,7 @@ def own(tmp_path: Path) -> Path:
 @pytest.fixture
 async def node(own: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     monkeypatch.setattr(tcp, "REVIEW_S", 0.02)
-    monkeypatch.setattr("folkmoot.core.replica.standing.ALONE_S", 0.0)
+    monkeypatch.setattr("folkmoot.core.replica.membership.lifecycle.ALONE_S", 0.0)
     tls = TlsConfig(directory=str(own / "node-1"))
     async with Node(NodeConfig(members=tuple(plan(1, 0)), tls=tls)) as found:
         await until(lambda: found.status()["leader"])

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.cli.processes import local_cluster
+from benchmarks.herd import Herd
+from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
-from tests.e2e.herd import Herd
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

@@ -10,14 +10,14 @@ import anyio
 import attrs
 import pytest
 
-from folkmoot import certificates
-from folkmoot.cli.processes import plan
-from folkmoot.core.client_frames import FrameType, decode, encode
+from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig, NodeConfig, TlsConfig
 from folkmoot.core.errors import ConfigError, NotAMember
+from folkmoot.core.protocol.client_frames import FrameType, decode, encode
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
+from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tcp import TcpTransport

@@ -21,7 +21,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.errors import GrantLost, OutcomeUnknown
-from folkmoot.core.levels import PROGRAM_LEVEL
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests.e2e.machines import Machines
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]

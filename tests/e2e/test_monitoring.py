@@ -19,9 +19,9 @@ import pytest
 import yaml  # noqa: TID251 - the files of Prometheus
 
 import folkmoot.sync
-from folkmoot import certificates
-from folkmoot.cli.members import look
-from folkmoot.cli.processes import LocalCluster, LocalServer, free_ports, local_cluster
+from folkmoot.cli.common.members import look
+from folkmoot.cli.local.processes import LocalCluster, LocalServer, free_ports, local_cluster
+from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from tests.admin.test_metrics import FILES, needs_prometheus
 from tests.e2e.test_cli_secure import run

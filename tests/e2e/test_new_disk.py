@@ -7,7 +7,7 @@ import shutil
 import anyio
 import pytest
 
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 from tests.e2e.test_monitoring import is_whole, until
 
 pytestmark = pytest.mark.e2e

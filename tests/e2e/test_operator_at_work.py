@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.cli.members import ask
+from folkmoot.cli.common.members import ask
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.testing.servers import three_servers
 

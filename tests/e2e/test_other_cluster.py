@@ -13,13 +13,14 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.cli import app, members
-from folkmoot.cli.processes import plan
-from folkmoot.cli.server_questions import Expected
+from folkmoot.cli import app
+from folkmoot.cli.common import members
+from folkmoot.cli.common.server_questions import Expected
+from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import ConnectionLost, OtherCluster
 from folkmoot.core.server import joining
-from tests.cli.test_members import answer
+from tests.cli.common.test_members import answer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

@@ -14,7 +14,7 @@ import anyio
 import pytest
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from tests.e2e import test_cli_secure as commands
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")

@@ -7,8 +7,8 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
-from folkmoot.primitives._acquire import Acquisition
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.primitives.base.acquire import Acquisition
 
 pytestmark = pytest.mark.e2e
 

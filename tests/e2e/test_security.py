@@ -14,9 +14,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot import certificates
-from folkmoot.cli.exits import ExitCode
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.settings import certificates
 
 pytestmark = pytest.mark.e2e
 

@@ -21,8 +21,8 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.members import ask
-from folkmoot.cli.processes import LocalCluster, LocalServer, local_cluster
+from folkmoot.cli.common.members import ask
+from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import Unavailable
 

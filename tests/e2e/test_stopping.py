@@ -9,7 +9,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.transport.tcp import TcpTransport
 from tests.core.standalone import Standalone
 from tests.docs.test_snippets import pages

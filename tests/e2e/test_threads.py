@@ -12,7 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 
 pytestmark = pytest.mark.e2e
 
@@ -123,11 +123,11 @@ def test_a_program_that_ends_leaves_an_occurrence_to_others(
     """Reproduces one that it fired and never ran, while it waited for another daemon thread."""
     text = """
         import threading, time
-        from folkmoot.occurrences import Every
+        from folkmoot.api.occurrences import Every
         entered = threading.Event()
         now = [5]
         Every.now = staticmethod(lambda: now[0])
-        folkmoot.primitives.schedule.LOOK_S = 0.01
+        folkmoot.primitives.messaging.schedule.LOOK_S = 0.01
         schedule = cluster.schedule("ending", every=10)
 
         def slow_to_leave():

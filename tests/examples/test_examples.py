@@ -17,7 +17,7 @@ from pathlib import Path
 import anyio
 import pytest
 
-from folkmoot.cli.processes import local_cluster, plan
+from folkmoot.cli.local.processes import local_cluster, plan
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 PRINTS = {

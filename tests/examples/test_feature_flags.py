@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import anyio
 import pytest
 
-from folkmoot.cli.processes import free_ports, local_cluster
+from folkmoot.cli.local.processes import free_ports, local_cluster
 from tests.examples.test_frameworks import Program, ask, until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(120)]

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.testing import Servers
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]

@@ -12,10 +12,10 @@ import msgpack
 import pytest
 
 import folkmoot
-from folkmoot.core.batch import COMMANDS_HEADER
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.replica import standing
+from folkmoot.core.protocol.batch import COMMANDS_HEADER
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
+from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.node import Node
 from tests.faults.wire import Raw, connect, frame, members, three_nodes
 

@@ -21,7 +21,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli import app
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.errors import DirectoryLocked, StorageCorrupt, StorageError, StorageFull

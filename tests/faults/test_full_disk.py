@@ -20,11 +20,11 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.errors import StorageFull
+from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
-from folkmoot.core.space_shortage import CLEAR_FACTOR
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.faults.wire import members

@@ -12,7 +12,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.errors import StorageFull
 from tests.e2e.test_cli_servers import PROGRAM
 

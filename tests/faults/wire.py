@@ -10,9 +10,9 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.cli.processes import free_ports
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import LimitsConfig, Member, NodeConfig
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
-from folkmoot.core.batch import COMMANDS_HEADER
-from folkmoot.core.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameType, decode
-from folkmoot.core.client_frames import encode_commands as commands_body
 from folkmoot.core.errors import LimitExceeded, StorageFull
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.protocol.batch import COMMANDS_HEADER
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, SECRET_BYTES, FrameType, decode
+from folkmoot.core.protocol.client_frames import encode_commands as commands_body
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import EVICTED
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.core.careless import Careless

@@ -22,10 +22,10 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import UsageError
-from folkmoot.core.levels import higher
+from folkmoot.core.protocol.batch import Batch, decode_batch
+from folkmoot.core.protocol.levels import higher
 from folkmoot.core.state import context
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer

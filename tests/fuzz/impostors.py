@@ -14,9 +14,9 @@ from collections import deque
 from contextlib import suppress
 from random import Random
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.errors import NotAMember, Overloaded, RemoteProtocolError, Unavailable
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.replica.member_frames import encode_forward
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader

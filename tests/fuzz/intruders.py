@@ -12,7 +12,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from folkmoot.core.client_frames import FrameType
+from folkmoot.core.protocol.client_frames import FrameType
 from tests.core.scratch import named
 from tests.fuzz.clients import Stranger
 from tests.fuzz.conversation import Conversation

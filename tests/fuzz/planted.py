@@ -13,13 +13,13 @@ from unittest import mock
 import attrs
 
 from folkmoot.core.errors import BadCommand, ConfigError
-from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS
-from folkmoot.core.replica.client_sessions import ClientSessions
+from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
+from folkmoot.core.replica.serving.sessions import ClientSessions
 from folkmoot.core.state import deadlines
 from folkmoot.core.state.apply_results import Opened
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.signature import Between, Operation
-from folkmoot.primitives.lock_machine import LockMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
 
 PLANTED: dict[str, list[tuple[Any, str, Any]]] = {}
 

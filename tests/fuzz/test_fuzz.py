@@ -9,7 +9,7 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.raft import follower
-from folkmoot.core.state.authorizer import Authorizer
+from folkmoot.core.state.access.authorizer import Authorizer
 from tests.fuzz.conversation import Conversation, Found
 from tests.fuzz.impostors import Impostor
 from tests.fuzz.intruders import Intrusion

@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.client_frames import DIRECTORY
+from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.primitives import BUILTIN_MACHINES

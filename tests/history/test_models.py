@@ -16,7 +16,7 @@ from folkmoot.history.checking import check
 from folkmoot.history.models import MODELS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
-from folkmoot.primitives._grant_queue import GrantQueue
+from folkmoot.primitives.base.grant_queue import GrantQueue
 from tests.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]

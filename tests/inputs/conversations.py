@@ -18,11 +18,11 @@ import folkmoot
 from folkmoot.admin import AdminApp, http
 from folkmoot.admin.actions import ACTIONS
 from folkmoot.admin.page_data import VIEWS
-from folkmoot.core.batch import COMMANDS_HEADER, Group, encode_batch
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
-from folkmoot.core.identity import NO_CLUSTER
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, encode_batch
+from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing

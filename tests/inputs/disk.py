@@ -8,10 +8,10 @@ from collections.abc import Iterator, Mapping
 
 from folkmoot.core.config import LimitsConfig, with_replicated_limits
 from folkmoot.core.errors import ConfigError, StorageCorrupt, StorageError, UsageError
+from folkmoot.core.protocol.snapshot_data import Items
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
 from folkmoot.core.snapshot.contents import survey
-from folkmoot.core.snapshot_data import Items
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWriter

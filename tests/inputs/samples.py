@@ -8,20 +8,20 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import (
+from folkmoot.core.config import LimitsConfig, limits_for_clients
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
     PROTOCOL_VERSION,
     FrameType,
     encode,
     encode_commands,
 )
-from folkmoot.core.config import LimitsConfig, limits_for_clients
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.raft import messages
 from folkmoot.core.replica import member_frames
 from folkmoot.core.snapshot.frames import Damaged, encode_snapshot
-from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state import sessions
 from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport

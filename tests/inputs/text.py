@@ -9,15 +9,15 @@ from contextlib import suppress
 
 import attrs
 
-from folkmoot import config_sources
-from folkmoot.cli.values import TypedValues
+from folkmoot.api.occurrences import Cron
+from folkmoot.api.url import SCHEME, place_of
+from folkmoot.cli.common.values import TypedValues
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.storage.keyring import Keyring, PublicKey
 from folkmoot.integrations import http
-from folkmoot.occurrences import Cron
-from folkmoot.primitives._values import DecodeError, Values
+from folkmoot.primitives.values.encoding import DecodeError, Values
+from folkmoot.settings import config_sources
 from folkmoot.transport.codec import pack
-from folkmoot.url import SCHEME, place_of
 from tests.inputs.disk import KEY
 from tests.inputs.target import rows, target
 

@@ -18,7 +18,7 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.local.processes import local_cluster
 from folkmoot.integrations.apscheduler import _Runs, only_one
 from folkmoot.sync import thread
 

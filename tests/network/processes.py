@@ -22,7 +22,7 @@ from anyio.from_thread import start_blocking_portal
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from tests.network.loopback import black_hole, mock_getaddrinfo
 from tests.network.virtual import holders
 

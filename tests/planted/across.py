@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from folkmoot.core.errors import NotDone
-from folkmoot.core.state import together
+from folkmoot.core.state import transactions as together
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
-from folkmoot.core.state.together import Together
+from folkmoot.core.state.transactions import Together
 from tests.planted.registry import plants
 
 circle, attempt = BlockedTasks.circle, Together._try_all

@@ -7,14 +7,14 @@ from array import array
 from typing import Any
 from unittest import mock
 
+from folkmoot.core.protocol.snapshot_data import RecordKey, RecordKind
+from folkmoot.core.protocol.snapshot_files import ArchiveFile
 from folkmoot.core.raft.leader import LeaderState
-from folkmoot.core.replica.storage_maintenance import StorageMaintenance
+from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.install import InstallState, SnapshotInstall
 from folkmoot.core.snapshot.jobs import Job, Sweep
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
-from folkmoot.core.snapshot_data import RecordKey, RecordKind
-from folkmoot.core.snapshot_files import ArchiveFile
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import PendingEvents
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -9,7 +9,7 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Role, follower
 from folkmoot.core.raft.disk_lag import DiskLag
 from folkmoot.core.raft.effects import Effects

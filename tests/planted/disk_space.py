@@ -8,7 +8,7 @@ from unittest import mock
 
 from folkmoot.core.budget.compaction_estimate import CompactionEstimate
 from folkmoot.core.budget.disk import DiskBudget
-from folkmoot.core.replica.storage_maintenance import StorageMaintenance
+from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.snapshot import sender
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from tests.planted.registry import plants

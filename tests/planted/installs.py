@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.raft.follower import REFUSED, Follower
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState

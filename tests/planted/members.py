@@ -7,10 +7,10 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.identity import Identity
-from folkmoot.core.levels import Calls, Levels
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.levels import Calls, Levels
 from folkmoot.core.raft import leader
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.raft.membership import Configuration, as_of
@@ -18,11 +18,11 @@ from folkmoot.core.raft.queries import RaftQueries
 from folkmoot.core.raft.quorum import Quorums, committed
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
-from folkmoot.core.replica.founding import Founding, Introduction, new_identity
-from folkmoot.core.replica.greeting import PeerHandshake
-from folkmoot.core.replica.machine_versions import MemberTypes
-from folkmoot.core.replica.member_changes import MemberChanges
-from folkmoot.core.replica.state_comparison import StateComparison
+from folkmoot.core.replica.maintenance.state_comparison import StateComparison
+from folkmoot.core.replica.membership.changes import MemberChanges
+from folkmoot.core.replica.membership.founding import Founding, Introduction, new_identity
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.types import NodeId
 from tests.planted.registry import Hidden, plants
 from tests.sim import member, strangers

@@ -9,21 +9,21 @@ from typing import Any
 from unittest import mock
 
 from folkmoot.core.errors import BadCommand
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica import replica
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
-from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.routing import Router
+from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
 from folkmoot.core.server import server
 from folkmoot.core.state import commands
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session, SessionTable
-from folkmoot.primitives._claim import Claim as ClientClaim
-from folkmoot.primitives._grant_queue import Claim, GrantQueue, Tokens
+from folkmoot.primitives.base.claim import Claim as ClientClaim
+from folkmoot.primitives.base.grant_queue import Claim, GrantQueue, Tokens
 from tests.planted.registry import Hidden, plants
 from tests.sim.watched import WatchedRaft
 

@@ -8,10 +8,10 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group
 from folkmoot.core.errors import SessionExpired
-from folkmoot.core.replica.client_sessions import ClientSessions
-from folkmoot.core.replica.session_delivery import SessionDelivery
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
+from folkmoot.core.replica.serving.session_delivery import SessionDelivery
+from folkmoot.core.replica.serving.sessions import ClientSessions
 from folkmoot.core.session import traffic
 from folkmoot.core.session.addresses import Addresses
 from folkmoot.core.session.events import Event, EventChain
@@ -24,7 +24,7 @@ from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.events import PendingEvents
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session
-from folkmoot.primitives._subscription import Subscription
+from folkmoot.primitives.watching.subscription import Subscription
 from tests.planted.registry import Hidden, plants
 
 # -- sessions ----------------------------------------------------------------------------------

@@ -8,8 +8,8 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey
-from folkmoot.core.snapshot_files import ArchiveFile, SnapshotFileEntry
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
+from folkmoot.core.protocol.snapshot_files import ArchiveFile, SnapshotFileEntry
 from folkmoot.core.storage import (
     incoming_snapshot,
     log_store,

@@ -10,8 +10,8 @@ import attrs
 
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, LimitsConfig
-from folkmoot.primitives.counter import Counter
-from folkmoot.primitives.map import Map
+from folkmoot.primitives.data.counter import Counter
+from folkmoot.primitives.maps.map import Map
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.core.standalone import Standalone
 from tests.primitives.rig import TIMEOUT_S

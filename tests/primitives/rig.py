@@ -13,9 +13,9 @@ import anyio.lowlevel
 
 from folkmoot.core.client.client import Client, ResourceHandle
 from folkmoot.core.config import ClientConfig
-from folkmoot.primitives.election import Election
-from folkmoot.primitives.lock import Lock
-from folkmoot.primitives.topic import Topic
+from folkmoot.primitives.coordination.election import Election
+from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.core.standalone import Standalone
 

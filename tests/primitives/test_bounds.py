@@ -13,18 +13,20 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, LimitExceeded
-from folkmoot.core.replica.admin_requests import ADMIN_OPERATIONS
+from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.signature import Count, Key, Operation, Rule, _Elements, rule_of
-from folkmoot.primitives import BUILTIN_MACHINES, _grant_queue, map_machine
-from folkmoot.primitives.counter_machine import CounterMachine
-from folkmoot.primitives.double_barrier_machine import DoubleBarrierMachine
-from folkmoot.primitives.election_machine import ElectionMachine
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.map_machine import MapMachine
-from folkmoot.primitives.queue_machine import QueueMachine
-from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.base import grant_queue as _grant_queue
+from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
+from folkmoot.primitives.coordination.election_machine import ElectionMachine
+from folkmoot.primitives.data.counter_machine import CounterMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.maps import map_machine
+from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.transport.codec import pack
 from tests.core.scratch import Log
 from tests.primitives.harness import Harness

@@ -9,12 +9,12 @@ import pytest
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import LockLost, ResourceBroken
 from folkmoot.core.state.machine import Machine
-from folkmoot.primitives.counter_machine import CounterMachine
-from folkmoot.primitives.lock import Lock
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.map_machine import MapMachine
-from folkmoot.primitives.topic import Topic
-from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.primitives.data.counter_machine import CounterMachine
+from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.messaging.topic import Topic
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from tests.primitives.live import live
 
 pytestmark = pytest.mark.anyio

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.state import context
 from folkmoot.core.state.context import ASIDE_MAX
 from folkmoot.core.state.machine import Registry

@@ -6,9 +6,9 @@ import pytest
 
 import folkmoot
 from folkmoot.core.session.error_messages import reword
-from folkmoot.primitives import queue_machine
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.queue_machine import QueueMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.messaging import queue_machine
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness
 
 pytestmark = pytest.mark.anyio

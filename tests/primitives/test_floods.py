@@ -7,10 +7,10 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.primitives._subscriptions import MISSED
+from folkmoot.primitives.watching.subscription_table import MISSED
 from folkmoot.transport.codec import unpack
 from tests.core.scratch import Client, Log
-from tests.core.state.test_together import together
+from tests.core.state.test_transactions import together
 
 
 def new_log() -> Log:
@@ -72,7 +72,7 @@ def test_the_bound_is_for_a_whole_transaction_and_other_events_stay(
 def test_a_prefix_that_too_many_watch_is_deleted_with_one_event(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("folkmoot.primitives.map_machine.EVENTS_MAX", 3)
+    monkeypatch.setattr("folkmoot.primitives.maps.map_machine.EVENTS_MAX", 3)
     log = new_log()
     client = log.client()
     users = client.open("m", "map")
@@ -173,7 +173,7 @@ def test_filters_are_restored_whatever_the_limit_is_by_then(
     for client in (log.client(), log.client()):
         for kind in ("election", "map"):
             client.do(client.open(kind, kind), "subscribe", "prefix", "")
-    monkeypatch.setattr("folkmoot.primitives._subscriptions.ALL_FILTERS_MAX", 1)
+    monkeypatch.setattr("folkmoot.primitives.watching.subscription_table.ALL_FILTERS_MAX", 1)
     before = log.mux.digest()
     log.restart()
     assert log.mux.digest() == before

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.choice import NUMBER_BITS
+from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import check_machine

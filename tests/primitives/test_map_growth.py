@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 import folkmoot
-from folkmoot.primitives import multi_map_machine
-from folkmoot.primitives.map_entries import read_entries
-from folkmoot.primitives.map_machine import MapMachine
-from folkmoot.primitives.registry_machine import RegistryMachine
+from folkmoot.primitives.coordination.registry_machine import RegistryMachine
+from folkmoot.primitives.data import multi_map_machine
+from folkmoot.primitives.maps.map_entries import read_entries
+from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.primitives.test_nothing_left_behind import run
 
 

@@ -9,10 +9,10 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import CommandError
-from folkmoot.primitives.barrier_machine import BarrierMachine
-from folkmoot.primitives.latch_machine import LatchMachine
-from folkmoot.primitives.list_machine import ListMachine
-from folkmoot.primitives.queue_machine import QueueMachine
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
+from folkmoot.primitives.coordination.latch_machine import LatchMachine
+from folkmoot.primitives.data.list_machine import ListMachine
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from tests.primitives.harness import Harness
 
 seeds = pytest.mark.parametrize("seed", range(20))

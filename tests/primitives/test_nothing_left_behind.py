@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core import choice
+from folkmoot.core.protocol import choice
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.signature import INDEX_MAX
@@ -696,7 +696,7 @@ def test_a_wait_that_is_refused_before_it_is_sent_leaves_no_listener() -> None:
 
 
 def test_a_watch_too_many_leaves_no_listener(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.primitives._subscriptions.ALL_FILTERS_MAX", 1)
+    monkeypatch.setattr("folkmoot.primitives.watching.subscription_table.ALL_FILTERS_MAX", 1)
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:
         flags = a.map("flags")

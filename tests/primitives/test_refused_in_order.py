@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.primitives.barrier_machine import BarrierMachine
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.testing import Simulation, simulate
 from tests.primitives.test_nothing_left_behind import run
 from tests.refusals import refusing, refusing_once

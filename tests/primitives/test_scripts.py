@@ -6,8 +6,8 @@ import pytest
 
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.primitives.lock_machine import LockMachine
-from folkmoot.primitives.map_machine import MapMachine
+from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.primitives.harness import SCRIPTS, check_script
 
 ALL = [

@@ -12,11 +12,12 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.api.occurrences import Every
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
-from folkmoot.occurrences import Every
-from folkmoot.primitives import BUILTIN_MACHINES, schedule
-from folkmoot.primitives.rate_limiter_machine import RETURNED_MAX
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.locking.rate_limiter_machine import RETURNED_MAX
+from folkmoot.primitives.messaging import schedule
 from tests.core.scratch import Log
 
 DAY_S = 86_400

@@ -19,7 +19,7 @@ from typing import Any
 import anyio
 
 import folkmoot
-from folkmoot.core.client_frames import commands_header
+from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.state import context
 from folkmoot.testing import Simulation, simulate
 from tests.low_bounds import LIMITS, PORTIONS, lowered

@@ -17,7 +17,7 @@ import anyio
 import attrs
 
 import folkmoot
-from folkmoot.primitives.list import Inserted
+from folkmoot.primitives.data.list import Inserted
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES
 from tests.programs.world import LOSSES, WHOLE, Turn
 

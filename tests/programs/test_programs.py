@@ -9,11 +9,11 @@ import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.core.session.resources import Targets
-from folkmoot.primitives._claim import Claim
-from folkmoot.primitives._kept import _Member
-from folkmoot.primitives._subscription import Subscription
-from folkmoot.primitives._watch import Watch
-from folkmoot.primitives.queue import Task
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.coordination._ephemeral_entry import _Member
+from folkmoot.primitives.messaging.queue import Task
+from folkmoot.primitives.watching.subscription import Subscription
+from folkmoot.primitives.watching.watch import Watch
 from tests.programs.__main__ import main
 from tests.programs.plan import ROOMY, Plan
 from tests.programs.run import Wrong, run

@@ -10,8 +10,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.app import run
-from folkmoot.cli.log import is_running
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
+from folkmoot.cli.storage.log import is_running
 from folkmoot.shared.control import query
 from tests.shared.conftest import ROOT, wait_until
 

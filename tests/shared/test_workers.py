@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 from tests.shared.conftest import ROOT, wait_until
 
 pytestmark = pytest.mark.slow

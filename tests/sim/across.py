@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.choice import NUMBER_BITS
 from folkmoot.core.errors import CommandError, Deadlock
+from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 

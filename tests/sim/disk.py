@@ -12,13 +12,13 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
-from folkmoot.core.identity import Identity
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.raft import Write
 from folkmoot.core.snapshot.jobs import Job
-from folkmoot.core.snapshot_data import Frozen
 from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut

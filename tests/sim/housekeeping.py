@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.snapshot.jobs import BeginReceiving, Job, ReadArchive, Receive, Sweep, Trim
-from folkmoot.core.snapshot_data import Frozen
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.incoming_snapshot import SUBDIR
 from folkmoot.core.storage.memory import PowerCut

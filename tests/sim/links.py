@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.transport.frame import FrameReader, encode_frame
 from tests.core.greetings import greet
 from tests.sim.network import Network, Stream

@@ -15,14 +15,14 @@ import attrs
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import ConfigError, FolkmootError, Overloaded
-from folkmoot.core.identity import Identity
-from folkmoot.core.levels import lacking
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.levels import lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
-from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.founding import new_identity
+from folkmoot.core.replica.maintenance.state_comparison import StatesDiffer
+from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.replica.state_comparison import StatesDiffer
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.startup import recovered_raft, restored
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports

@@ -8,9 +8,12 @@ from types import ModuleType
 from unittest import mock
 
 from folkmoot.core.budget import disk
-from folkmoot.core.replica import client_output, client_turns, replica, session_delivery
 from folkmoot.core.replica import outstanding_commands as outstanding_commands
-from folkmoot.core.replica import read_queue as reading
+from folkmoot.core.replica import replica
+from folkmoot.core.replica.serving import backlog as client_turns
+from folkmoot.core.replica.serving import output as client_output
+from folkmoot.core.replica.serving import read_queue as reading
+from folkmoot.core.replica.serving import session_delivery
 from folkmoot.core.session import congestion, pipeline
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames

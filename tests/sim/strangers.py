@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.identity import Identity
-from folkmoot.core.replica.founding import Founding, Introduction, new_identity
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.replica.membership.founding import Founding, Introduction, new_identity
 from folkmoot.core.types import NodeId
 from tests.sim.member import Member
 

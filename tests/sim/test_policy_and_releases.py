@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from folkmoot.core.replica.machine_versions import MemberTypes
-from folkmoot.core.state.authorizer import Authorizer
-from folkmoot.core.state.policy import Policy, Rule
-from folkmoot.core.state.quotas import Quotas
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.state.access.authorizer import Authorizer
+from folkmoot.core.state.access.policy import Policy, Rule
+from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.sessions import SessionTable
 from tests.sim.options import Options
 from tests.sim.releases import NewTill

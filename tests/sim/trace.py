@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Any
 
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import FolkmootError
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
     FORWARD,
@@ -24,7 +24,7 @@ from folkmoot.core.replica.member_frames import (
     decode_forward,
 )
 from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
-from folkmoot.core.state.policy import QUOTAS
+from folkmoot.core.state.access.policy import QUOTAS
 from folkmoot.transport.codec import pack_checked
 from folkmoot.transport.frame import FRAME_HEADER, FrameReader
 from tests.core.raft.notation import show

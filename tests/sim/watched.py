@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import TYPE_CHECKING
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.snapshot_data import SnapshotSource
 from folkmoot.core.raft import Configuration, Message, Raft, Ready
-from folkmoot.core.snapshot_data import SnapshotSource
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.types import NodeId

@@ -10,8 +10,8 @@ import click
 import folkmoot
 from folkmoot.admin import AdminApp
 from folkmoot.cli.app import program
-from folkmoot.cli.exits import ExitCode
-from folkmoot.config_sources import ENV_OTHERS, ENV_PREFIX, SETTINGS
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.settings.config_sources import ENV_OTHERS, ENV_PREFIX, SETTINGS
 from tests.surface.python_api import default
 
 

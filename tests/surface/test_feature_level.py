@@ -7,8 +7,8 @@ import pytest
 
 import folkmoot
 from folkmoot import kit
-from folkmoot.cli.processes import free_ports
-from folkmoot.core.batch import Group, Kind
+from folkmoot.cli.local.processes import free_ports
+from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state import machine
 from tests.core.scratch import Log, named
 

@@ -33,7 +33,7 @@ CLASSES = {
         proxy_name(machine.type_name): f"folkmoot.primitives.{machine.type_name}"
         for machine in BUILTIN_MACHINES
     },
-    "Cluster": "folkmoot.cluster",
+    "Cluster": "folkmoot.api.cluster",
 }
 HELPERS = (
     "call_here",
@@ -192,7 +192,7 @@ class Writer:
             "tzinfo": "datetime",
             "Proxy": "folkmoot.sync.proxy",
             "ClusterBase": "folkmoot.sync.proxy",
-            "instead": "folkmoot.core.usage_hints",
+            "instead": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
         self.typing = {"Any", "Generic", "TypeVar", "Unpack", "overload", "ParamSpec"}

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.processes import free_ports
+from folkmoot.cli.local.processes import free_ports
 
 
 @pytest.fixture

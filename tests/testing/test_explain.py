@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.explanation import clock, explanation
+from folkmoot.api.explanation import clock, explanation
 from folkmoot.testing import Process, Simulation, simulate
 
 Story = Callable[[Simulation, Process[None]], Awaitable[None]]

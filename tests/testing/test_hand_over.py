@@ -120,7 +120,7 @@ def test_an_heir_that_finds_no_room_does_not_break_the_semaphore(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """What it has in another part goes to who waits, and they are the last that may hold."""
-    monkeypatch.setattr("folkmoot.primitives._grant_queue.HOLDERS_MAX", 4)
+    monkeypatch.setattr("folkmoot.primitives.base.grant_queue.HOLDERS_MAX", 4)
     log, new, room, take = offered()
     other = log.client("other")
     other.open("room", "semaphore", permits=5)

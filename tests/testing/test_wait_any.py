@@ -12,9 +12,9 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.choice import CHOICES_MAX
-from folkmoot.core.client_frames import commands_header
-from folkmoot.core.replica.command_gate import CommandGate
+from folkmoot.core.protocol.choice import CHOICES_MAX
+from folkmoot.core.protocol.client_frames import commands_header
+from folkmoot.core.replica.serving.command_gate import CommandGate
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
 

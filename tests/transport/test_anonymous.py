@@ -9,11 +9,11 @@ from click.testing import CliRunner
 
 import folkmoot
 import folkmoot.sync
-from folkmoot import config_sources
-from folkmoot.cli.config_command import show
-from folkmoot.cli.options import Options
+from folkmoot.cli.common.options import Options
+from folkmoot.cli.operate.config_command import show
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.errors import ConfigError, ConnectionLost
+from folkmoot.settings import config_sources
 from folkmoot.transport.credentials import credentials_in
 from folkmoot.transport.tcp import TcpTransport
 from tests.transport.world import Notes, World, certificates

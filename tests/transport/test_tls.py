@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA384
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
-from folkmoot import certificates
+from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.tls import EMPTY_RECORDS_MAX, STRANGER_RECORDS_MAX, Tls
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import anyio
 
-from folkmoot.certificates import issue, make_authority
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.settings.certificates import issue, make_authority
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.frame import Frame, encode_frame

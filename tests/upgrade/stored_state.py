@@ -14,10 +14,10 @@ import json
 import sys
 from collections import defaultdict
 
-from folkmoot.core.batch import decode_batch
 from folkmoot.core.config import LimitsConfig, with_replicated_limits
-from folkmoot.core.levels import higher
-from folkmoot.core.snapshot_data import RecordKind
+from folkmoot.core.protocol.batch import decode_batch
+from folkmoot.core.protocol.levels import higher
+from folkmoot.core.protocol.snapshot_data import RecordKind
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES

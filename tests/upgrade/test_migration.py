@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 import folkmoot
-from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.config import Member, NodeConfig, StorageConfig
 from folkmoot.core.errors import ConfigError, StorageError
+from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.raft import HardState, Write
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.replay import Replay, cut_before, predates_work_limits

@@ -13,8 +13,8 @@ import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 
 import folkmoot
-from folkmoot.cli.members import ask_member, look
-from folkmoot.cli.processes import local_cluster
+from folkmoot.cli.common.members import ask_member, look
+from folkmoot.cli.local.processes import local_cluster
 from tests.upgrade import old_data
 from tests.upgrade.archives import HERE, extract
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import folkmoot
-from folkmoot.cli.processes import LocalCluster, LocalServer, plan
+from folkmoot.cli.local.processes import LocalCluster, LocalServer, plan
 from tests.upgrade import old_data
 from tests.upgrade.archives import ARCHIVES, extract
 from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write

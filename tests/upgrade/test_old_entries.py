@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.primitives._grant_queue import GrantQueue
-from folkmoot.primitives.lock_machine import LockMachine
+from folkmoot.primitives.base.grant_queue import GrantQueue
+from folkmoot.primitives.locking.lock_machine import LockMachine
 from tests.core.scratch import Log, named
 
 

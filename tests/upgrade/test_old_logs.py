@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 import folkmoot
-from folkmoot.core.batch import Kind
+from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.upgrade import old_logs
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.primitives.schedule_machine import ScheduleMachine
-from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from tests.upgrade import old_logs
 from tests.upgrade.archives import HERE
 from tests.upgrade.stored_state import PATH, current_levels, digests

@@ -20,9 +20,9 @@ import attrs
 from folkmoot.core.budget.compaction_estimate import CompactionEstimate
 from folkmoot.core.budget.reserve import Reserve, margin
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.space_shortage import Shortage, Supply
-from folkmoot.core.trace import TraceEvent
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.types import NodeId
 
 TRANSFER_LOG_RATIO = 1

@@ -9,8 +9,8 @@ the same memory.
 from __future__ import annotations
 
 from folkmoot.core.budget.reserve import Reserve
-from folkmoot.core.space_shortage import Supply
-from folkmoot.core.trace import TraceEvent
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.space_shortage import Supply
 from folkmoot.core.types import NodeId
 
 ENTRY_BYTES = 4 << 10

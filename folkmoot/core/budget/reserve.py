@@ -13,8 +13,8 @@ from typing import ClassVar
 
 import attrs
 
-from folkmoot.core.space_shortage import CLEAR_FACTOR, Shortage, Supply
-from folkmoot.core.trace import TraceEvent
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR, Shortage, Supply
 from folkmoot.core.types import NodeId
 
 MEASURE_BYTES_MAX = 4 << 20

@@ -19,12 +19,12 @@ from folkmoot.core.client.resource import (
     ResourceListener,
 )
 from folkmoot.core.config import ClientConfig
+from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import LAST_EVENTS, Event
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.types import ConnectionState, Duration, plain_scalar, seconds
-from folkmoot.core.usage_hints import warn
 from folkmoot.transport.link import Transport
 
 __all__ = [

@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core import real_time
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import FolkmootError
+from folkmoot.core.runtime import real_time
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.session import SessionClient
 from folkmoot.transport.frame import Frame

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from anyio.lowlevel import checkpoint
 
-from folkmoot.core import real_time
 from folkmoot.core.errors import FolkmootError, OperationTimeout
+from folkmoot.core.runtime import real_time
 from folkmoot.core.session.retry import is_retried, retry_delay
 from folkmoot.core.types import Duration, seconds
 

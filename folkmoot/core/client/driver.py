@@ -21,21 +21,23 @@ from typing import Any, Generic, Self, TypeVar
 import anyio
 from anyio.abc import TaskGroup
 
-from folkmoot.core import loggers, real_time
-from folkmoot.core.choice import numbers
 from folkmoot.core.client.blocks import MultiMap, TaskBlocks
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
 from folkmoot.core.client.process_check import LoopOwner, default_name
 from folkmoot.core.client.telemetry import Recorder, Telemetry
 from folkmoot.core.client.unreported import UnreportedLosses
-from folkmoot.core.client_frames import SECRET_BYTES
 from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import (
     Overloaded,
     UsageError,
 )
-from folkmoot.core.loop_clock import loop_clock
+from folkmoot.core.protocol.choice import numbers
+from folkmoot.core.protocol.client_frames import SECRET_BYTES
+from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.loop_clock import loop_clock
+from folkmoot.core.runtime.wakeup import Waiter, Wakeup, soon_caller
 from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
 from folkmoot.core.session.events import Event
@@ -46,7 +48,6 @@ from folkmoot.core.session.resources import Target
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, seconds
-from folkmoot.core.wakeup import Waiter, Wakeup, soon_caller
 from folkmoot.transport.link import Transport
 
 logger = loggers.client
@@ -120,8 +121,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self.is_ending = False
         """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
         self.leaving: anyio.Event | None = None
-        """Set once it is decided whether it has handed over what it held (folkmoot/hand_over.py).
-        Until then its tasks ask for nothing.
+        """Set once it is decided whether it has handed over what it held
+        (folkmoot/api/hand_over.py). Until then its tasks ask for nothing.
         """
         self._tasks: TaskGroup | None = None
         self._due = NEVER

@@ -6,11 +6,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Self
 
+from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import OperationTimeout, UsageError
+from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import ConnectionState
-from folkmoot.core.usage_hints import READER, instead
-from folkmoot.core.wakeup import Waiter
 
 STATES_MAX = 256
 """State changes kept for one observer that does not look; then the oldest are forgotten."""

@@ -29,8 +29,8 @@ from types import SimpleNamespace
 from typing import Any
 from weakref import WeakSet
 
-from folkmoot.core import native
 from folkmoot.core.errors import UsageError
+from folkmoot.core.runtime import native
 
 TURNS_WITHIN_S = 1.0
 """An event loop that has not turned for so long after a fork is taken for one that never will."""

@@ -24,8 +24,8 @@ from typing import (
 
 import anyio
 
-from folkmoot.core import real_time
 from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -36,13 +36,13 @@ from folkmoot.core.errors import (
     SessionClosed,
     UsageError,
 )
+from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import ConnectionState, Consistency, Duration, integer, level, seconds
-from folkmoot.core.usage_hints import warn
-from folkmoot.core.wakeup import Waiter
 
 R = TypeVar("R")
 Args = TypeVarTuple("Args")

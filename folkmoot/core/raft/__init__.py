@@ -9,7 +9,8 @@ Start with `node.py` (what drives what), then follow the question: `queries`, `e
 
 from __future__ import annotations
 
-from folkmoot.core.log_write import HardState, LogPoint, Write
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.raft.effects import LogRead, ReadState, Ready
 from folkmoot.core.raft.log import LogView
 from folkmoot.core.raft.membership import Configuration
@@ -29,7 +30,6 @@ from folkmoot.core.raft.messages import (
 )
 from folkmoot.core.raft.node import Raft
 from folkmoot.core.raft.state import Role
-from folkmoot.core.trace import TraceEvent
 
 __all__ = [
     "MESSAGE_TYPES",

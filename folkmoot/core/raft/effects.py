@@ -38,10 +38,10 @@ from collections import deque
 
 import attrs
 
-from folkmoot.core.batch import Batch
-from folkmoot.core.log_write import HardState, LogPoint, Write
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.raft.messages import AppendReply, Message
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 

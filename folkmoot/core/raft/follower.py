@@ -30,8 +30,8 @@ from __future__ import annotations
 
 from attrs import evolve
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch, Kind
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch, Kind
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.raft.messages import NO_ROUND, Append, AppendReply
 from folkmoot.core.raft.state import State

@@ -28,7 +28,7 @@ import math
 from collections import deque
 from collections.abc import Sequence
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft.messages import AppendReply
 from folkmoot.core.types import NodeId
 

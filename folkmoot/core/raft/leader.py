@@ -26,8 +26,8 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
 from folkmoot.core.errors import ConditionFailed, Overloaded, Unavailable
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
 from folkmoot.core.raft.disk_lag import DiskLag
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
 from folkmoot.core.raft.heartbeat_rounds import Rounds

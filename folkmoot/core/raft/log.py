@@ -23,7 +23,7 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
 
 CACHE_BYTES = 32 << 20
 BATCH_OVERHEAD_BYTES = 256

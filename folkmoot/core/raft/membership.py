@@ -33,10 +33,10 @@ from typing import Any
 import attrs
 from attrs import evolve
 
-from folkmoot.core.batch import Batch, Kind
 from folkmoot.core.config import Member
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, UsageError
-from folkmoot.core.levels import (
+from folkmoot.core.protocol.batch import Batch, Kind
+from folkmoot.core.protocol.levels import (
     PROGRAM,
     PROGRAM_LEVEL,
     Calls,
@@ -147,9 +147,10 @@ class Configuration:
     former: Mapping[NodeId, str] = attrs.field(factory=dict)
     """The certificates of members that have left, in that order; the last MEMBERS_MAX are kept."""
     levels: Levels = attrs.field(factory=dict)
-    """What all members know (core/levels.py). It never falls."""
+    """What all members know (core/protocol/levels.py). It never falls."""
     calls: Calls = attrs.field(factory=dict, repr=False)
-    """The commands that all members have (core/levels.py). Empty: they were never listed."""
+    """The commands that all members have (core/protocol/levels.py). Empty: they were never listed.
+    """
     index: int = 0
     """The entry that it came from; 0 for the bootstrap list."""
     quorums: tuple[frozenset[NodeId], ...] = attrs.field(init=False, repr=False, eq=False)

@@ -22,8 +22,8 @@ from typing import NoReturn
 
 import attrs
 
-from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.batch import Batch, decode_batch
 
 INTEGER_MAX = (1 << 62) - 1
 """Terms, indexes, rounds and questions on the wire lie below this."""

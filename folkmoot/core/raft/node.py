@@ -30,10 +30,10 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from folkmoot.core.batch import Batch, Group
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.errors import NotLeader, Overloaded, RemoteProtocolError
-from folkmoot.core.log_write import HardState, LogPoint
+from folkmoot.core.protocol.batch import Batch, Group
+from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.raft.effects import Ready
 from folkmoot.core.raft.election import Elections
 from folkmoot.core.raft.follower import Follower

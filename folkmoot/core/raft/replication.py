@@ -25,8 +25,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft.effects import LogRead
 from folkmoot.core.raft.follower_progress import FollowerProgress, ProgressState
 from folkmoot.core.raft.heartbeat_rounds import Rounds

@@ -14,9 +14,9 @@ import math
 from collections.abc import Callable
 from random import Random
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch
 from folkmoot.core.config import RaftConfig
-from folkmoot.core.log_write import HardState, LogPoint
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
+from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.raft.log import LogView
 from folkmoot.core.raft.membership import Configuration, as_of, effective, from_batch

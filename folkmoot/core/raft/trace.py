@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.trace import TraceEvent
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 

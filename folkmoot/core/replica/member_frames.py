@@ -9,9 +9,9 @@ Pure: no I/O, no clock, no randomness.
     ROOM       a leader says whether its disk is low: on a change, to members that come up, and
                again and again while it is (see core/replica/space_monitor.py)
 
-    INFO       what a member says of itself has changed (core/replica/greeting.py)
+    INFO       what a member says of itself has changed (core/replica/membership/handshake.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
-    DIGESTS    of some resources at an entry, to compare (core/replica/state_comparison.py)
+    DIGESTS    of some resources at an entry, to compare (core/replica/maintenance/state_comparison.py)
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.
@@ -22,16 +22,16 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping, Sequence
 
-from folkmoot.core.batch import GROUP_ENTRIES_MAX, GROUP_HEADER, Group, Kind
-from folkmoot.core.client_frames import (
+from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import GROUP_ENTRIES_MAX, GROUP_HEADER, Group, Kind
+from folkmoot.core.protocol.client_frames import (
     SMALL_BYTES_MAX,
     FrameType,
     check_count,
     decode_operations,
 )
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.raft.messages import DECODERS, ENCODERS, MESSAGE_TYPES, Message
-from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import decode_loss_report
 from folkmoot.core.state.sessions import decode_keep_alive, decode_open, decode_session_id

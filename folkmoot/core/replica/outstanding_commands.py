@@ -45,7 +45,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Group
+from folkmoot.core.protocol.batch import Group
 from folkmoot.core.replica.timings import Timings
 
 FRAME_OVERHEAD_BYTES = 64

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from folkmoot.core.batch import Batch
-from folkmoot.core.log_write import Write
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.snapshots import SnapshotPort
 from folkmoot.core.types import NodeId

@@ -23,31 +23,26 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.budget.memory import MemoryBudget
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, RemoteProtocolError
-from folkmoot.core.identity import Identity
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Raft, Ready
 from folkmoot.core.raft.trace import Committed
-from folkmoot.core.replica.admin_requests import AdminRequests
-from folkmoot.core.replica.client_handshake import ClientHandshake
-from folkmoot.core.replica.client_output import ClientOutput
-from folkmoot.core.replica.client_sessions import ClientSessions
-from folkmoot.core.replica.client_turns import Backlog, WorkMeter
-from folkmoot.core.replica.clients import Clients, Handler
-from folkmoot.core.replica.command_gate import CommandGate
-from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.connection_table import ConnectionTable
-from folkmoot.core.replica.fault_reporter import FaultReporter
-from folkmoot.core.replica.gatekeeper import AccessControl
-from folkmoot.core.replica.greeting import PeerHandshake
+from folkmoot.core.replica.admin.dispatch import AdminRequests
+from folkmoot.core.replica.admin.member_requests import MemberRequests
+from folkmoot.core.replica.admin.session_requests import SessionRequests
+from folkmoot.core.replica.admin.status import StatusReport
 from folkmoot.core.replica.local_member import LocalMember
-from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
+from folkmoot.core.replica.maintenance.members import MemberMaintenance
+from folkmoot.core.replica.maintenance.scheduler import Maintenance
+from folkmoot.core.replica.maintenance.state_comparison import StateComparison
+from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
-from folkmoot.core.replica.member_changes import MemberChanges
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
     FORWARD,
@@ -62,22 +57,27 @@ from folkmoot.core.replica.member_frames import (
     encode_consensus,
     encode_forward,
 )
-from folkmoot.core.replica.member_maintenance import MemberMaintenance
-from folkmoot.core.replica.member_requests import MemberRequests
-from folkmoot.core.replica.member_status import MemberStatus
+from folkmoot.core.replica.membership.changes import MemberChanges
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.membership.status import MemberStatus
 from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, OutstandingCommands
 from folkmoot.core.replica.ports import PeerPort, StoragePort
-from folkmoot.core.replica.read_gate import ReadGate
-from folkmoot.core.replica.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.routing import Counts, Router
-from folkmoot.core.replica.session_listing import SessionRequests
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.backlog import Backlog, WorkMeter
+from folkmoot.core.replica.serving.clients import Clients, Handler
+from folkmoot.core.replica.serving.command_gate import CommandGate
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.handshake import ClientHandshake
+from folkmoot.core.replica.serving.output import ClientOutput
+from folkmoot.core.replica.serving.read_gate import ReadGate
+from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
+from folkmoot.core.replica.serving.sessions import ClientSessions
 from folkmoot.core.replica.space_monitor import SpaceMonitor
-from folkmoot.core.replica.standing import MemberLifecycle
-from folkmoot.core.replica.state_comparison import StateComparison
-from folkmoot.core.replica.status import StatusReport
-from folkmoot.core.replica.storage_maintenance import StorageMaintenance
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
-from folkmoot.core.replica.upkeep import Maintenance
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
 from folkmoot.core.snapshot.snapshots import Snapshots

@@ -13,16 +13,16 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, Unavailable
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
+from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Raft, Role
-from folkmoot.core.replica.command_throttle import CommandThrottle
 from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.serving.command_throttle import CommandThrottle
 from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.storage_full import sift_late
-from folkmoot.core.space_shortage import Shortage
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive
 from folkmoot.core.types import NodeId

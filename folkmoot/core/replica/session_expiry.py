@@ -16,8 +16,8 @@ from __future__ import annotations
 import math
 from collections import deque
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.levels import PROGRAM, level_of
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_expire

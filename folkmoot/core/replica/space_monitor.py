@@ -13,7 +13,7 @@ import math
 
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.budget.memory import MemoryBudget
-from folkmoot.core.space_shortage import Shortage
+from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.types import NodeId
 
 MEASURE_S = 1.0

@@ -12,8 +12,8 @@ names a value to remove: their log would take the space of the compaction that t
 
 A frame of which nothing frees is refused as a whole. Nothing of it reaches the log and its
 sequences stay free, so a client that tries again and again does not make the log grow. Where some
-of it frees, the others are replaced by markers (see core/replica/admission.py), which are answered
-with StorageFull. So is all of a frame that may have been sent before:
+of it frees, the others are replaced by markers (see core/replica/serving/admission.py), which are
+answered with StorageFull. So is all of a frame that may have been sent before:
 
     1. S proposes a client's commands 5..6; the connection breaks before they are answered
     2. the client resumes its session at T, whose leader's disk is low by now, and sends 5..6 again
@@ -28,10 +28,10 @@ from functools import partial
 from operator import and_
 from typing import TYPE_CHECKING
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group
-from folkmoot.core.client_frames import DIRECTORY, EXISTING, decode_operations
-from folkmoot.core.replica.admission import marked
-from folkmoot.core.space_shortage import Shortage, Supply
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
+from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, decode_operations
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
+from folkmoot.core.replica.serving.admission import marked
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.transport.codec import pack
 

@@ -20,9 +20,9 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
-from folkmoot.core import loggers
-from folkmoot.core.audit import Audited
 from folkmoot.core.config import AuditConfig
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import ConfigError
 
 log = loggers.server

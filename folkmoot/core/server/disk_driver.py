@@ -12,13 +12,13 @@ import math
 from collections import deque
 from collections.abc import Sequence
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Write
+from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.housekeeping import Housekeeping
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
-from folkmoot.core.wakeup import Wakeup
 
 
 class DiskDriver:

@@ -24,11 +24,12 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from folkmoot.core import loggers, native
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageFull
+from folkmoot.core.protocol.snapshot_data import Frozen
+from folkmoot.core.runtime import native
 from folkmoot.core.snapshot.jobs import Job
-from folkmoot.core.snapshot_data import Frozen
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import StorageWriter

@@ -20,16 +20,16 @@ from operator import itemgetter
 
 import attrs
 
-from folkmoot.core import loggers
-from folkmoot.core.client_frames import FrameType, encode
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import FolkmootError, NotAMember, Overloaded, RemoteProtocolError
-from folkmoot.core.reminder import Reminder
-from folkmoot.core.replica.connection import ClientConnection
-from folkmoot.core.replica.greeting import Met
+from folkmoot.core.protocol.client_frames import FrameType, encode
+from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, PEER_FRAME_BYTES_MAX
-from folkmoot.core.state.policy import LOCAL
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import origin_of
 from folkmoot.transport.credentials import NODE

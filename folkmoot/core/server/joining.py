@@ -1,7 +1,7 @@
 """The way of a new server into a cluster that exists: it asks at a client address to be taken in.
 
 The leader gives it an id, and tells it what its data directory has to begin with
-(core/replica/member_changes.py); all else comes with the log. Asking again does no harm: the
+(core/replica/membership/changes.py); all else comes with the log. Asking again does no harm: the
 cluster knows the newcomer by the id of its directory. So it is asked until the answer is there, of
 whichever server answers, and of the leader that one names.
 """
@@ -14,9 +14,8 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.core import loggers
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import (
     BadCommand,
     ConfigError,
@@ -29,8 +28,9 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
-from folkmoot.core.identity import Identity
-from folkmoot.core.levels import Calls, Levels
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.levels import Calls, Levels
 from folkmoot.core.raft import Configuration
 from folkmoot.core.server.peer import Absence
 from folkmoot.core.snapshot.bootstrap import Bootstrap

@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from folkmoot.core.batch import Batch, Group, Kind
-from folkmoot.core.client_frames import DIRECTORY, decode_operations
 from folkmoot.core.errors import BadCommand, RemoteProtocolError
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import Batch, Group, Kind
+from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine_faults import MachineMissing, Unserved
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_types import UnknownType

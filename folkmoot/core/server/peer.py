@@ -1,9 +1,10 @@
 """The links on which this server speaks to the other members.
 
 Every member keeps one link to every other, on which it only speaks; what it hears comes in on the
-links that the others made to it. A link begins with HELLO and WELCOME (core/replica/greeting.py),
-and carries nothing else before both sides have agreed to speak. Frames for a member whose link is
-down are dropped: consensus repeats what matters, and what was forwarded is routed again.
+links that the others made to it. A link begins with HELLO and WELCOME
+(core/replica/membership/handshake.py), and carries nothing else before both sides have agreed to
+speak. Frames for a member whose link is down are dropped: consensus repeats what matters, and what
+was forwarded is routed again.
 
 The links follow the members of the configuration in force. Besides, there is one to each member
 that has made itself known and that this server has not heard of yet: it lags, and the other may be
@@ -21,17 +22,17 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
-from folkmoot.core import loggers
-from folkmoot.core.client_frames import FrameType, decode
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
-from folkmoot.core.reminder import Reminder
+from folkmoot.core.protocol.client_frames import FrameType, decode
 from folkmoot.core.types import NodeId
 from folkmoot.transport.tls_hint import with_tls_hint
 
 if TYPE_CHECKING:
     from folkmoot.core.raft import Configuration
-    from folkmoot.core.replica.greeting import Met, PeerHandshake
-    from folkmoot.core.replica.standing import MemberLifecycle
+    from folkmoot.core.replica.membership.handshake import Met, PeerHandshake
+    from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
     from folkmoot.transport.link import Link, Transport
 
 log = loggers.server

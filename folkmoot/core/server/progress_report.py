@@ -14,7 +14,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core import loggers
+from folkmoot.core.diagnostics import loggers
 
 log = loggers.progress
 

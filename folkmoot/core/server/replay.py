@@ -12,7 +12,9 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 
-from folkmoot.core.batch import (
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import (
     COMMANDS_HEADER,
     FLAG_CONFIGURATION,
     Batch,
@@ -20,16 +22,14 @@ from folkmoot.core.batch import (
     Kind,
     encode_batch,
 )
-from folkmoot.core.client_frames import DIRECTORY, decode_operations, encode_commands
-from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, encode_commands
+from folkmoot.core.protocol.snapshot_data import RecordKind
 from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.membership import effective
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
-from folkmoot.core.snapshot_data import RecordKind
 from folkmoot.core.state.fault_votes import Reports, encode_findings
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer

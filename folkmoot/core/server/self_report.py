@@ -22,8 +22,8 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.server.free_memory import FreeMemory
-from folkmoot.core.trace import TraceEvent
 
 EVENTS_MAX, EVENT_CHARACTERS_MAX = 500, 1000
 _PACKAGES = "anyio", "attrs", "cryptography", "msgpack", "trio", "uvloop"

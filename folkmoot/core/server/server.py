@@ -33,17 +33,19 @@ import anyio.lowlevel
 import attrs
 from anyio.abc import TaskStatus
 
-from folkmoot.core import loggers
-from folkmoot.core.client_frames import SMALL_BYTES_MAX
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError, StorageError
-from folkmoot.core.identity import Identity
-from folkmoot.core.levels import calls_of, check_known
+from folkmoot.core.protocol.client_frames import SMALL_BYTES_MAX
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.levels import calls_of, check_known
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.raft.trace import Committed
-from folkmoot.core.replica.founding import founded_alone, new_identity
+from folkmoot.core.replica.membership.founding import founded_alone, new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
+from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
@@ -65,10 +67,8 @@ from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import has_no_log, is_unused
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
-from folkmoot.core.wakeup import Wakeup
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
 

@@ -14,8 +14,8 @@ from collections.abc import Generator
 from random import Random
 from typing import TypeVar
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import NodeConfig, with_replicated_limits
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Configuration, HardState, Raft
 from folkmoot.core.raft.log import LogView
 from folkmoot.core.raft.membership import from_batch
@@ -44,7 +44,7 @@ def restored(
     bootstrap = Bootstrap.decode(store.identity.bootstrap)
     limits = with_replicated_limits(config.limits, bootstrap.limits)
     configuration = bootstrap.configuration
-    if not store.identity.is_founded:  # nobody votes yet (core/replica/founding.py)
+    if not store.identity.is_founded:  # nobody votes yet (core/replica/membership/founding.py)
         configuration = Configuration(members=configuration.members, levels=configuration.levels)
     if not store.compaction.index:
         fresh = kind(registry, limits)

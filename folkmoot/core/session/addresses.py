@@ -33,9 +33,9 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import FolkmootError, OtherCluster, PermissionDenied, RemoteProtocolError
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.session.own_cluster import OwnCluster
 
 NEVER = float("inf")

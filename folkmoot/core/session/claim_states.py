@@ -1,6 +1,6 @@
 """The state table of a claim: a request for a lock, permits, a leadership, a job or a cursor.
 
-Pure: no I/O, no clock, no randomness. `primitives/_claim.py` applies it. Each pair of state and
+Pure: no I/O, no clock, no randomness. `primitives/base/claim.py` applies it. Each pair of state and
 input is either in `TRANSITIONS` or in `IGNORED`.
 """
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from folkmoot.core.codec_record import DEFAULT_CODEC, followed
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.codec_record import DEFAULT_CODEC, followed
 
 
 class Encoding(NamedTuple):

@@ -28,7 +28,8 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-from folkmoot.core.client_frames import (
+from folkmoot.core.errors import FolkmootError, RemoteProtocolError, from_wire
+from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
     FrameType,
     hello_frame,
@@ -36,7 +37,6 @@ from folkmoot.core.client_frames import (
     pack_resource,
     read_frame,
 )
-from folkmoot.core.errors import FolkmootError, RemoteProtocolError, from_wire
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage

@@ -7,7 +7,7 @@ have not got. What was received already is passed over; where something is missi
 is given up, and the server sends it again on the next (bugs H1, H3).
 
 Their place among the answers is that on the wire, also after a resume:
-`core/replica/session_delivery.py` sees to that (bugs H2).
+`core/replica/serving/session_delivery.py` sees to that (bugs H2).
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.client_frames import DIRECTORY
-from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.errors import (
     CommandError,
     RemoteProtocolError,
     ResourceBroken,
     ResourceDeleted,
 )
-from folkmoot.core.event_kinds import UNESCAPED, ServerKinds
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.codec_record import CODEC_KEY
+from folkmoot.core.protocol.event_kinds import UNESCAPED, ServerKinds
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.session.resources import Target, Targets
-from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import unpack
 
 DELETED = "deleted"

@@ -18,10 +18,10 @@ from __future__ import annotations
 
 from collections import deque
 
-from folkmoot.core.client_frames import RESUMED
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.client_frames import RESUMED
+from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.session.addresses import NEVER
-from folkmoot.core.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 
 OUTAGE_SAID_S = 1.75
 """So long after the last server stopped serving the application is told."""

@@ -19,8 +19,8 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import OtherCluster, RemoteProtocolError
-from folkmoot.core.reminder import Reminder
 
 
 class OwnCluster:

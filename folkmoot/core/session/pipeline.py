@@ -24,13 +24,6 @@ from itertools import islice
 from operator import attrgetter
 from typing import Any, ClassVar
 
-from folkmoot.core.client_frames import (
-    DIRECTORY,
-    PART_BYTES,
-    commands_frame,
-    weigh_operation,
-)
-from folkmoot.core.codec_record import CodecClaim, CodecMismatch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     FolkmootError,
@@ -41,6 +34,13 @@ from folkmoot.core.errors import (
     Unavailable,
     from_wire,
 )
+from folkmoot.core.protocol.client_frames import (
+    DIRECTORY,
+    PART_BYTES,
+    commands_frame,
+    weigh_operation,
+)
+from folkmoot.core.protocol.codec_record import CodecClaim, CodecMismatch
 from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,

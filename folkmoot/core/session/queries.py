@@ -15,15 +15,15 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.client_frames import (
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.errors import FolkmootError, OutcomeUnknown, RemoteProtocolError, from_wire
+from folkmoot.core.protocol.client_frames import (
     READ_OVERHEAD_BYTES,
     FrameType,
     encode,
     pack_operation,
     read_frame,
 )
-from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import FolkmootError, OutcomeUnknown, RemoteProtocolError, from_wire
 from folkmoot.core.session.pipeline import SentOperation, errors_by_offset
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import Consistency

@@ -12,9 +12,14 @@ from __future__ import annotations
 from collections.abc import Container, Mapping
 from typing import Any
 
-from folkmoot.core.client_frames import DIRECTORY, pack_resource
-from folkmoot.core.codec_record import CODEC_KEY, DEFAULT_CODEC, TYPES_WITH_CODEC, CodecClaim
 from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.core.protocol.client_frames import DIRECTORY, pack_resource
+from folkmoot.core.protocol.codec_record import (
+    CODEC_KEY,
+    DEFAULT_CODEC,
+    TYPES_WITH_CODEC,
+    CodecClaim,
+)
 from folkmoot.core.session.codec_state import CodecState
 from folkmoot.core.types import integer
 

@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness. Time is an argument (seconds, monotonic), randomness is
 injected. Driven by `core/client/client.py`, and by the simulator. The words on the wire:
-`core/client_frames.py`.
+`core/protocol/client_frames.py`.
 
 Who drives it puts inputs in, at any time and in any number, and then takes everything that shall
 happen as one `SessionEffects`:
@@ -34,8 +34,6 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from folkmoot.core.client_frames import STOOD_STILL, UNSERVED, FrameType, decode
-from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import ClientConfig, with_told_limits
 from folkmoot.core.errors import (
     ClosedError,
@@ -45,6 +43,8 @@ from folkmoot.core.errors import (
     SessionExpired,
     from_wire,
 )
+from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED, FrameType, decode
+from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.session.addresses import NEVER, Addresses
 from folkmoot.core.session.connector import QUESTION, Connector
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange

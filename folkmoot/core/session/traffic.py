@@ -12,8 +12,6 @@ from collections.abc import Iterable, Sequence
 from itertools import repeat
 from typing import Any
 
-from folkmoot.core.client_frames import FrameType, encode, parts_max
-from folkmoot.core.codec_record import CodecMismatch, decode_refusal, followed
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import (
     FolkmootError,
@@ -23,6 +21,8 @@ from folkmoot.core.errors import (
     TooLarge,
     from_wire,
 )
+from folkmoot.core.protocol.client_frames import FrameType, encode, parts_max
+from folkmoot.core.protocol.codec_record import CodecMismatch, decode_refusal, followed
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.events import Event, EventChain

@@ -1,6 +1,6 @@
 """A server's side of saving a backup: a snapshot is made that speaks for enough, pinned, and read.
 
-Pure: no I/O, no clock, no randomness. `core/replica/clients.py` hands in what clients ask,
+Pure: no I/O, no clock, no randomness. `core/replica/serving/clients.py` hands in what clients ask,
 `core/snapshot/snapshots.py` its turns; files are read beside the loop. What a backup looks like in
 a file is `storage/backup_file.py`'s, and writing it the command line's.
 

@@ -21,7 +21,7 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.levels import Calls, Levels, higher
+from folkmoot.core.protocol.levels import Calls, Levels, higher
 from folkmoot.core.raft import Configuration
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack

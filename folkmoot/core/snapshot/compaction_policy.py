@@ -36,13 +36,13 @@ import attrs
 
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKind
 from folkmoot.core.raft import Configuration, Raft
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
-from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKind
 from folkmoot.core.state.machine_faults import NotSaved
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.trace import TraceEvent
 from folkmoot.transport.codec import pack, unpack
 
 SLICE_BYTES = 64 << 10

@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.snapshot_data import RecordKind, SnapshotSource
+from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.transport.codec import pack, unpack
 
 

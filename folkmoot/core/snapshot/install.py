@@ -22,11 +22,11 @@ from typing import Any, Protocol
 
 from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.log_write import LogPoint
+from folkmoot.core.protocol.snapshot_data import SnapshotSource
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy, decode_members
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
-from folkmoot.core.snapshot_data import SnapshotSource
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 

@@ -15,8 +15,8 @@ import attrs
 
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.identity import Identity
-from folkmoot.core.snapshot_files import ArchiveTable
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.snapshot_files import ArchiveTable
 
 
 class ArchivePort(Protocol):

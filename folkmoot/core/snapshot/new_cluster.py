@@ -5,7 +5,7 @@ member at a time; everything here is the same for all of them.
 
     cluster id    new, so that no member of the old cluster is ever taken for one of the new, nor
                   the other way round (bugs K7): the members agree on it when they start for the
-                  first time, as those of any new cluster do (core/replica/founding.py)
+                  first time, as those of any new cluster do (core/replica/membership/founding.py)
     members       those of the new configuration
     epoch         one more than in the backup
     index         moved up by the BUMP: tokens and versions are indexes, and those that the old
@@ -25,15 +25,15 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import attrs
 
-from folkmoot.core.batch import Batch, encode_batch
 from folkmoot.core.config import Member, replicated_limits
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.levels import calls_of
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.batch import Batch, encode_batch
+from folkmoot.core.protocol.levels import calls_of
+from folkmoot.core.protocol.log_write import LogPoint
+from folkmoot.core.protocol.snapshot_data import RecordKey, RecordKind
+from folkmoot.core.protocol.snapshot_files import ArchiveTable
 from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.snapshot_data import RecordKey, RecordKind
-from folkmoot.core.snapshot_files import ArchiveTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
 from folkmoot.core.state.sessions import encode_restored

@@ -29,7 +29,9 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
+from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.frames import CHUNK_BYTES, Ask, Chunk, Damaged, Offer, SnapshotMessage
@@ -40,8 +42,6 @@ from folkmoot.core.snapshot.trace import (
     SnapshotRefused,
     SnapshotTooLarge,
 )
-from folkmoot.core.snapshot_files import ArchiveTable, archive_id
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 WINDOW_CHUNKS = 16

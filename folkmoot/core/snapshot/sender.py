@@ -28,13 +28,13 @@ from functools import partial
 
 import attrs
 
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.raft import Raft, Role
 from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads, Place
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.frames import Ask, Chunk, Damaged, Offer, SnapshotMessage
 from folkmoot.core.snapshot.jobs import CheckArchive
 from folkmoot.core.snapshot.trace import SnapshotOvertaken
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 OFFER_S = 0.5

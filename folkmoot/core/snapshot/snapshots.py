@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.backups import Backups
@@ -29,7 +30,6 @@ from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.snapshot.trace import SnapshotDiscarded
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 

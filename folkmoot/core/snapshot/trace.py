@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import attrs
 
-from folkmoot.core.trace import TraceEvent
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 

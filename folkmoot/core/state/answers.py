@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from folkmoot.core.client_frames import error_fields
 from folkmoot.core.errors import SERVERS_OWN, CommandError, text_of
+from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.transport.codec import DEPTH_MAX, pack, unpack
 
 _ATOMS = frozenset({int, bool, type(None)})

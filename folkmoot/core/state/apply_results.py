@@ -12,10 +12,10 @@ from typing import Any, ClassVar
 
 import attrs
 
-from folkmoot.core.audit import Audited
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.diagnostics.audit import Audited
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine_faults import ResourceFailed
-from folkmoot.core.trace import TraceEvent
 
 
 class Untaken(Enum):

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from folkmoot.core.codec_record import CODEC_KEY, CodecClaim, CodecMismatch, followed
+from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecClaim, CodecMismatch, followed
 
 if TYPE_CHECKING:
     from folkmoot.core.state.context import EntryContext

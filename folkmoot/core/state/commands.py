@@ -25,9 +25,6 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from folkmoot.core.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Group
-from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
-from folkmoot.core.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -38,7 +35,11 @@ from folkmoot.core.errors import (
     SequenceGap,
     SessionExpired,
 )
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Group
+from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
+from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
 from folkmoot.core.state.context import TOLD_MAX, EntryContext
@@ -56,8 +57,7 @@ from folkmoot.core.state.resource_directory import TOGETHER, Directory, deleted
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.together import BESIDE, Answers, Together
-from folkmoot.core.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
+from folkmoot.core.state.transactions import BESIDE, Answers, Together
 
 _SMALL = frozenset({bool, type(None)})
 """Types of answers that nobody has to look at."""
@@ -140,7 +140,7 @@ class CommandRunner:
             if fault.is_command and index <= entry:
                 reference, name, *rest = operations[entry - index]
                 if name == TOGETHER or fault.error.startswith(BESIDE):
-                    continue  # another resource's: see core/state/together.py
+                    continue  # another resource's: see core/state/transactions.py
                 operations[entry - index] = [reference, FailingName(fault, name), *rest]
         return operations
 
@@ -352,7 +352,8 @@ class CommandRunner:
     def _miss(self, error: UnknownType, operation: list[Any]) -> MachineMissing:
         """Say that this server stops at a type that it does not know.
 
-        The server that took the command knows the type (core/replica/admission.py), and so may
+        The server that took the command knows the type (core/replica/serving/admission.py), and so
+        may
         others: a refusal would let the state here differ from theirs in silence.
         """
         index, (reference, _, args, *_) = self._context.index, operation

@@ -19,13 +19,13 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import NoReturn, TypeVar, cast
 
-from folkmoot.core.audit import Audited
-from folkmoot.core.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import CommandError, UsageError
-from folkmoot.core.event_kinds import ESCAPED
-from folkmoot.core.fault_record import Fault, bounded
-from folkmoot.core.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
+from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
+from folkmoot.core.protocol.event_kinds import ESCAPED
+from folkmoot.core.protocol.fault_record import Fault, bounded
+from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
@@ -178,7 +178,7 @@ class EntryContext(ReadContext):
         self.effect = 0
         self.retained = 0
         self.levels: Levels = {}
-        """What all members know (core/levels.py), as of this entry."""
+        """What all members know (core/protocol/levels.py), as of this entry."""
         self.epoch = 0
         self.is_first_release = False
         """Whether the entry's leader ran 0.1.0, which knew no levels. Its batches did more, and

@@ -19,7 +19,7 @@ from itertools import compress, count
 from typing import Any
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.unacknowledged_bytes import EVENT_BYTES, KeptTotal, weight_of_events
+from folkmoot.core.protocol.unacknowledged_bytes import EVENT_BYTES, KeptTotal, weight_of_events
 
 OF_SERVERS = frozenset({"resync", "deleted", "broken"})
 """Kinds of events by which the servers speak of a resource themselves."""

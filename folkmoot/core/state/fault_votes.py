@@ -60,7 +60,8 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import (
+from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import (
     FLAG_CONFIGURATION,
     FLAG_FINDINGS,
     FLAG_UNSETTLED,
@@ -68,8 +69,7 @@ from folkmoot.core.batch import (
     Group,
     Kind,
 )
-from folkmoot.core.errors import RemoteProtocolError
-from folkmoot.core.fault_record import MARKED, Fault
+from folkmoot.core.protocol.fault_record import MARKED, Fault
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.machine_faults import Outvoted
 from folkmoot.core.state.resource import Resource

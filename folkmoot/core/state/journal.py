@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness. It is NOT replicated state: nothing is decided by it, and no
 snapshot has it. Each server makes it of the entries that it applies, so it begins where a server's
-log did when that was started. `folkmoot/explanation.py` puts it into words.
+log did when that was started. `folkmoot/api/explanation.py` puts it into words.
 
 A HAPPENING is about a session, where it is not about the resource itself:
 
@@ -32,9 +32,9 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import STOOD_STILL, UNSERVED
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED
 from folkmoot.transport.codec import pack, unpack
 
 if TYPE_CHECKING:

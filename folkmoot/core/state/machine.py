@@ -48,12 +48,12 @@ from typing import Any, ClassVar, Protocol, Self, TypeVar, cast
 
 import attrs
 
-from folkmoot.core import loggers
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
-from folkmoot.core.levels import PROGRAM, PROGRAM_LEVEL, REPLACED, SETTING, Levels
+from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, REPLACED, SETTING, Levels
+from folkmoot.core.state.access.policy import ACTIONS, ANYBODY, Action
 from folkmoot.core.state.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
-from folkmoot.core.state.policy import ACTIONS, ANYBODY, Action
 from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -739,7 +739,7 @@ class Registry:
 
     @property
     def levels(self) -> Levels:
-        """What a program with these machines knows (core/levels.py)."""
+        """What a program with these machines knows (core/protocol/levels.py)."""
         versions = {name: kind.type_version for name, kind in self.machines.items()}
         return {PROGRAM: PROGRAM_LEVEL, **versions, **{REPLACED + one: 2 for one in self.replaced}}
 

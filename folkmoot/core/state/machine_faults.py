@@ -27,10 +27,10 @@ from typing import ClassVar
 
 import attrs
 
+from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import SERVERS_OWN, ConfigError, ResourceBroken, text_of
-from folkmoot.core.fault_record import TEXT_MAX, Fault
+from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.trace import TraceEvent
 
 
 class MachineFault(Exception):

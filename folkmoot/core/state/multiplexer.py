@@ -28,11 +28,8 @@ from collections.abc import Callable, Collection, Generator, Iterable, Iterator,
 from contextlib import suppress
 from typing import Any, Self
 
-from folkmoot.core.audit import Audited
-from folkmoot.core.batch import Batch, Group, Kind, decode_initialize
-from folkmoot.core.client_frames import DIRECTORY, decode_operations, error_fields
-from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -42,9 +39,12 @@ from folkmoot.core.errors import (
     StorageCorrupt,
     text_of,
 )
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import PROGRAM, Levels, check_known, level_of
-from folkmoot.core.snapshot_data import RecordKind, SnapshotSource
+from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_initialize
+from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
+from folkmoot.core.protocol.codec_record import CODEC_KEY
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.levels import PROGRAM, Levels, check_known, level_of
+from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
 from folkmoot.core.state.commands import CommandRunner
 from folkmoot.core.state.context import EntryContext, ReadContext
@@ -182,7 +182,7 @@ class Multiplexer:
 
     @property
     def levels(self) -> Levels:
-        """What is in force (core/levels.py)."""
+        """What is in force (core/protocol/levels.py)."""
         return self._frame.context.levels
 
     @levels.setter

@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -62,7 +62,7 @@ class Resource:
     writers: tuple[str, ...] = ()
     """The other identities for whose quotas its bytes count."""
     codec: str = ""
-    """The recorded codec of its values, if any (core/codec_record.py)."""
+    """The recorded codec of its values, if any (core/protocol/codec_record.py)."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
@@ -115,9 +115,9 @@ class Resource:
     def call(self, context: Context, name: str, args: list[object]) -> object:
         """Apply a command that is in the log. Raises ResourceBroken, and what the machine raises.
 
-        The server that took it has checked it (core/replica/admission.py). So where the machine
-        here cannot be called like that it is another version of it: that raises MachineFault, as a
-        refusal would let the state here differ from the others' in silence.
+        The server that took it has checked it (core/replica/serving/admission.py). So where the
+        machine here cannot be called like that it is another version of it: that raises
+        MachineFault, as a refusal would let the state here differ from the others' in silence.
         """
         known = self.commands.get(name)
         if known is not None and tuple(map(type, args)) in known.plain:

@@ -24,10 +24,8 @@ from functools import partial
 from itertools import takewhile
 from typing import Annotated, Any, TypeVar
 
-from folkmoot.core.audit import DENIED
-from folkmoot.core.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
-from folkmoot.core.codec_record import CODEC_KEY, check_codec_name, claim_in, without_claim
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.audit import DENIED
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -37,11 +35,15 @@ from folkmoot.core.errors import (
     ResourceTypeError,
     StorageFull,
 )
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import Shapes
-from folkmoot.core.sorted_keys import SortedKeys
-from folkmoot.core.space_shortage import Shortage, Supply
-from folkmoot.core.state.authorizer import Authorizer
+from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
+from folkmoot.core.protocol.codec_record import CODEC_KEY, check_codec_name, claim_in, without_claim
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.levels import Shapes
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
+from folkmoot.core.state.access.authorizer import Authorizer
+from folkmoot.core.state.access.policy import CLIENT
+from folkmoot.core.state.access.policy_commands import PolicyCommands
+from folkmoot.core.state.access.quotas import Quotas, stored_bytes
 from folkmoot.core.state.codecs import CodecRecords
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
@@ -58,14 +60,12 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.machine_faults import BrokenMachine, FailingName, broken
-from folkmoot.core.state.policy import CLIENT
-from folkmoot.core.state.policy_commands import PolicyCommands
-from folkmoot.core.state.quotas import Quotas, stored_bytes
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
 from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
 from folkmoot.core.state.snapshot_freeze import Changes
+from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.transport.codec import pack
 
 T = TypeVar("T")
@@ -231,7 +231,9 @@ class Directory(PolicyCommands):
     @frees
     @for_anybody
     def choice_over(self, context: EntryContext, choice: Request) -> None:
-        """Forget a choice: the session has withdrawn all other requests (see core/choice.py)."""
+        """Forget a choice: the session has withdrawn all other requests (see
+        core/protocol/choice.py).
+        """
         session = self._session(context)
         session.choices.pop(choice, None)
 
@@ -347,8 +349,8 @@ class Directory(PolicyCommands):
         context: EntryContext,
         count: Annotated[int, Between(1, TOGETHER_MAX)],
     ) -> int | None:
-        """Do as many commands that follow in the same frame, or none (see core/state/together.py).
-        Returns None, or the position of the one that was refused.
+        """Do as many commands that follow in the same frame, or none (see
+        core/state/transactions.py). Returns None, or the position of the one that was refused.
         """
         raise BadCommand(f"together: no {count} commands follow in its frame")
 
@@ -379,14 +381,18 @@ class Directory(PolicyCommands):
     @frees
     @for_anybody
     def refuse(self, context: EntryContext, reason: str) -> None:
-        """Answer for a command that could never have been right (see core/replica/admission.py)."""
+        """Answer for a command that could never have been right (see
+        core/replica/serving/admission.py).
+        """
         raise BadCommand(reason)
 
     @command
     @frees
     @for_anybody
     def deny(self, context: EntryContext, reason: str, is_over_quota: bool) -> None:
-        """Answer for a command that its client may not give (see core/replica/gatekeeper.py)."""
+        """Answer for a command that its client may not give (see
+        core/replica/serving/access_control.py).
+        """
         raise LimitExceeded(reason) if is_over_quota else PermissionDenied(reason)
 
     @query
@@ -595,8 +601,8 @@ class Directory(PolicyCommands):
 
         Where its machine refuses the configuration, the resource is entered broken, and
         ResourceBroken raised. The server that took the command has tried it
-        (core/replica/admission.py), so most likely the members' machines differ, and they are to
-        compare what they found.
+        (core/replica/serving/admission.py), so most likely the members' machines differ, and they
+        are to compare what they found.
         """
         if len(self.resources) + beside >= self._limits.resources_max:
             raise LimitExceeded(

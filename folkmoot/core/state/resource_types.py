@@ -2,17 +2,17 @@
 
 Pure: no I/O, no clock, no randomness. Nothing here depends on the replicated state: what is refused
 here is refused by every server at every index. So the server that a client is connected to can ask
-before it proposes a command (`core/replica/admission.py`), and `core/state/resource_directory.py`
-asks again in apply.
+before it proposes a command (`core/replica/serving/admission.py`), and
+`core/state/resource_directory.py` asks again in apply.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from folkmoot.core.codec_record import CODEC_KEY, without_claim
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError, text_of
+from folkmoot.core.protocol.codec_record import CODEC_KEY, without_claim
 from folkmoot.core.state.machine import Machine, Registry, declares
 from folkmoot.core.state.resource import unknown
 from folkmoot.core.state.signature import Operation, Size

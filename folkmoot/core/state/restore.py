@@ -1,9 +1,10 @@
 """Making the state anew of a snapshot.
 
 Pure: no I/O, no clock, no randomness. The other half of core/state/snapshot_freeze.py: what that
-serialised, and the live entries that the storage kept (core/snapshot_data.py), become a state that
-goes on exactly as the old one would. Nothing is applied here: a live entry is handed to its machine
-as the items that it still owns, which publishes nothing, answers nothing and looks at no condition.
+serialised, and the live entries that the storage kept (core/protocol/snapshot_data.py), become a
+state that goes on exactly as the old one would. Nothing is applied here: a live entry is handed to
+its machine as the items that it still owns, which publishes nothing, answers nothing and looks at
+no condition.
 
 The order matters: items go to resources, and sessions have resources open. So resources come first,
 each with what is not owed to entries; then sessions; then items, in order of index over all
@@ -24,12 +25,12 @@ from folkmoot.core.errors import (
     UsageError,
     text_of,
 )
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.levels import Levels, check_known
-from folkmoot.core.snapshot_data import ONE, Items, RecordKind, SnapshotSource
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.levels import Levels, check_known
+from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind, SnapshotSource
+from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
-from folkmoot.core.state.policy import Policy
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import UnknownType

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from folkmoot.core.audit import Audited
+from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.state.apply_results import Applied, Ended
 from folkmoot.core.state.context import LOSS, EntryContext
 from folkmoot.core.state.journal import OFFERED, UNREAD, EndedSession

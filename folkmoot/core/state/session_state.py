@@ -11,8 +11,8 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.client_frames import error_fields
 from folkmoot.core.errors import ResultExpired
+from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.events import PendingEvents
@@ -48,12 +48,14 @@ class Session:
     ended: bool = False
     early: bool = False
     identity: str = ""
-    """Who has opened it, and alone may resume it (core/state/policy.py)."""
+    """Who has opened it, and alone may resume it (core/state/access/policy.py)."""
     token_hash: bytes = attrs.field(default=b"", repr=False)
     """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
-    """Those that were made and that it may still have requests of, in order (core/choice.py)."""
+    """Those that were made and that it may still have requests of, in order
+    (core/protocol/choice.py).
+    """
     blocked: dict[int, BlockedTask] = attrs.field(factory=dict, repr=False)
     """Those of its tasks that hold something while they wait (core/state/deadlock.py)."""
     heir: tuple[bytes, tuple[int, ...]] | None = None

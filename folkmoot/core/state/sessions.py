@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness. All of it is replicated state, changed only by entries of the
 log, in the multiplexer (dissertation §6.3). It is not the client's bookkeeping
-(core/session/session.py) nor a server's connections (core/replica/clients.py).
+(core/session/session.py) nor a server's connections (core/replica/serving/clients.py).
 
 EXACTLY ONCE. A session numbers its commands 1, 2, 3, ... `sequence` is the last one applied. What
 is above it is applied when it is exactly the next; what is at or below it was applied before and
@@ -22,14 +22,14 @@ import hashlib
 import heapq
 from collections.abc import Iterator
 
-from folkmoot.core.batch import Group, Kind
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
+from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
 from folkmoot.core.state.deadlock import BlockedTasks
-from folkmoot.core.state.policy import Policy
 from folkmoot.core.state.session_limit import Places
 from folkmoot.core.state.session_state import Session
-from folkmoot.core.unacknowledged_bytes import KeptTotal
 from folkmoot.transport.codec import pack, unpack
 
 __all__ = [

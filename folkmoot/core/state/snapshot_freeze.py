@@ -1,8 +1,8 @@
 """Freezing the state at an index while it goes on changing.
 
 Pure: no I/O, no clock, no randomness. It decides which records a snapshot needs (see
-core/snapshot_data.py) and serialises them. It is not the storage, which writes them, nor does it
-say when to freeze: that is the server's loop. The multiplexer drives it.
+core/protocol/snapshot_data.py) and serialises them. It is not the storage, which writes them, nor
+does it say when to freeze: that is the server's loop. The multiplexer drives it.
 
 A PERIOD lies between two freezes. What has a record, a session or a resource, is TOUCHED before it
 changes: the first time in a period it is noted as changed, which costs one comparison every other
@@ -25,8 +25,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cause
 from folkmoot.core.state.resource import Resource

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.snapshot_files import ArchiveFile, ArchiveTable, archive_id
+from folkmoot.core.protocol.snapshot_files import ArchiveFile, ArchiveTable, archive_id
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.manifest import Manifest
 from folkmoot.core.storage.segment import corrupt

@@ -1,8 +1,8 @@
 """A backup: a snapshot in one file, with a description and hashes.
 
 What it is: the format, a writer and a reader. What it is not: it fetches nothing from a server
-(`folkmoot/cli/snapshot_save.py`), knows nothing of what records mean (`core/snapshot/contents.py`
-does), and makes no data directory (`restored_directory`).
+(`folkmoot/cli/storage/snapshot_save.py`), knows nothing of what records mean
+(`core/snapshot/contents.py` does), and makes no data directory (`restored_directory`).
 
     0      magic 8 | version u32 | table_bytes u32 | crc32 u32 of the 16 bytes before it
     20     table: the archive's (archive.py), which says which files follow, and how long they are
@@ -31,7 +31,7 @@ from typing import cast
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
-from folkmoot.core.snapshot_files import ArchiveTable, archive_id
+from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.snapshot_file import read_blocks, read_records, verified_bytes
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot

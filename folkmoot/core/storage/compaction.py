@@ -3,7 +3,7 @@
 What it is: one compaction as a sequence of bounded steps, from frozen liveness to files that are
 complete and durable. What it is not: it decides nothing about when, makes nothing live (`LogStore`
 does, by one MANIFEST), and knows nothing of what entries mean: what lives was written down while
-they were applied (core/snapshot_data.py).
+they were applied (core/protocol/snapshot_data.py).
 
     before   snapshot to 400:  [1..180 = = .][181..400 . = .]      log: [401..900][901..1300][1301..
                                      many are dead ^
@@ -35,11 +35,11 @@ from typing import Any
 import attrs
 import msgpack
 
-from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.snapshot_data import Frozen, Ledger, RecordKey
-from folkmoot.core.snapshot_files import SnapshotFileEntry
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
+from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage.compaction_plan import to_rewrite
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import Segment, read_records

@@ -17,8 +17,8 @@ from contextlib import suppress
 import attrs
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import HardState
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.log_write import HardState
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, known_faults, manifest
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import Slot

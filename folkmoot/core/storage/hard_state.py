@@ -34,7 +34,7 @@ import zlib
 import attrs
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.files import Files
 
 NAME = "hard_state"

@@ -25,7 +25,12 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageFull
-from folkmoot.core.snapshot_files import ArchiveFile, ArchiveTable, SnapshotFileEntry, archive_id
+from folkmoot.core.protocol.snapshot_files import (
+    ArchiveFile,
+    ArchiveTable,
+    SnapshotFileEntry,
+    archive_id,
+)
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.keyring import KeyMissing
 from folkmoot.core.storage.snapshot_file import SUBDIR as PREFIX

@@ -20,7 +20,7 @@ import zlib
 from collections.abc import Sequence
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES
 from folkmoot.core.storage.files import Files
 from folkmoot.transport.codec import pack, unpack

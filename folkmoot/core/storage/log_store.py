@@ -35,14 +35,14 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
-from folkmoot.core.fault_record import Fault
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState, LogPoint, Write
-from folkmoot.core.snapshot_data import Frozen
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
+from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.compaction_plan import to_rewrite

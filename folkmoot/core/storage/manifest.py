@@ -39,9 +39,9 @@ import zlib
 import attrs
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.identity import NEVER_RESTORED, NO_CLUSTER, Identity
-from folkmoot.core.log_write import BEGINNING, LogPoint
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry, check_files
+from folkmoot.core.protocol.identity import NEVER_RESTORED, NO_CLUSTER, Identity
+from folkmoot.core.protocol.log_write import BEGINNING, LogPoint
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry, check_files
 from folkmoot.core.storage.files import Files
 from folkmoot.core.types import NodeId
 

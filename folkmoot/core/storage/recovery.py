@@ -38,8 +38,8 @@ import attrs
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.identity import NO_CLUSTER, Identity
-from folkmoot.core.log_write import BEGINNING
+from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
+from folkmoot.core.protocol.log_write import BEGINNING
 from folkmoot.core.storage import hard_state, manifest, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
 from folkmoot.core.storage.cipher import FORGED

@@ -14,12 +14,12 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 
 import attrs
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState, LogPoint
-from folkmoot.core.snapshot_data import RecordKey
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.protocol.snapshot_data import RecordKey
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage.backup_file import Backup
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile

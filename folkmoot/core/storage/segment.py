@@ -49,9 +49,9 @@ from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 
-from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.batch import Batch, decode_batch
+from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.keyring import Keyring

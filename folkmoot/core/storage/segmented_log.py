@@ -26,9 +26,9 @@ from collections.abc import Sequence
 
 import attrs
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.recovery import start_segment

@@ -35,7 +35,7 @@ from collections.abc import Iterator
 import attrs
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import RECORD_BYTES, corrupt, decode_record, encode_record

@@ -11,8 +11,8 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterator, Mapping, Sequence
 
-from folkmoot.core.snapshot_data import Frozen, RecordKey
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.snapshot_data import Frozen, RecordKey
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.snapshot_blocks import (
     BLOCK_BYTES,

@@ -16,8 +16,8 @@ from __future__ import annotations
 import itertools
 from collections.abc import Sequence
 
-from folkmoot.core import native
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.runtime import native
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.manifest import Manifest
 from folkmoot.core.storage.snapshot_file import SUBDIR, file_name, read_header

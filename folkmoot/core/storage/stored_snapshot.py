@@ -23,8 +23,8 @@ from operator import le
 import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.snapshot_data import ONE, Items, RecordKind
-from folkmoot.core.snapshot_files import SnapshotFileEntry
+from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind
+from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.snapshot_blocks import ENTRY_BYTES, ItemsBlock, Record, decode_parts
 from folkmoot.core.storage.snapshot_file import (

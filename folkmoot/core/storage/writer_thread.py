@@ -25,10 +25,10 @@ from collections.abc import Callable, Iterator, Sequence
 
 import attrs
 
-from folkmoot.core import native
-from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageError
-from folkmoot.core.log_write import Write
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import Write
+from folkmoot.core.runtime import native
 from folkmoot.core.storage.log_store import LogStore
 
 _EWMA_WEIGHT = 1 / 8

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from folkmoot.core.choice import NUMBER_BITS
+from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource
 from folkmoot.history.models.part import Part, becomes, equals, field, fits, perhaps, session_end
 

@@ -18,7 +18,6 @@ import anyio
 import pytest
 
 from folkmoot.core.client.client import Client, ResourceHandle, StateChange
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -32,6 +31,7 @@ from folkmoot.core.errors import (
     TooLarge,
     UsageError,
 )
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.core.standalone import Standalone

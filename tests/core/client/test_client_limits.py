@@ -7,10 +7,10 @@ from typing import Any
 import anyio
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import FrameType, encode_commands
 from folkmoot.core.config import ClientConfig, LimitsConfig, limits_for_clients, with_told_limits
 from folkmoot.core.errors import ConfigError, TooLarge
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import FrameType, encode_commands
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.session.queries import Query
 from folkmoot.core.types import Consistency

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Configuration, HardState, LogPoint, Write
 from folkmoot.core.types import NodeId
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from itertools import combinations, pairwise
 from typing import TYPE_CHECKING
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import AppendReply, HardState, Message, Raft, Role, VoteReply, VoteRequest
 from folkmoot.core.raft.membership import Configuration, from_batch
 from folkmoot.core.raft.quorum import majority

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable
 
 import attrs
 
-from folkmoot.core.batch import Batch, Group, Kind
 from folkmoot.core.config import RaftConfig
+from folkmoot.core.protocol.batch import Batch, Group, Kind
 from folkmoot.core.raft import (
     Configuration,
     HardState,

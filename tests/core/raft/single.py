@@ -6,8 +6,9 @@ import random
 from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
 from folkmoot.core.config import RaftConfig
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
 from folkmoot.core.raft import (
     Append,
     AppendReply,
@@ -21,7 +22,6 @@ from folkmoot.core.raft import (
     VoteReply,
     Write,
 )
-from folkmoot.core.trace import TraceEvent
 from folkmoot.core.types import NodeId
 from tests.core.raft.network import voters
 

@@ -299,7 +299,7 @@ def test_bug_d4_a_restart_finds_the_configuration_in_the_log() -> None:
 
 
 def test_a_malformed_configuration_is_refused_before_it_is_stored() -> None:
-    from folkmoot.core.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
+    from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
 
     for group in (Group(Kind.CONFIGURATION, 1, b"\xc1"), Group(Kind.COMMANDS, 1, b"")):
         server = Single(term=1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.raft import AppendReply, HardState, VoteReply
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.types import NodeId

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from folkmoot.core.batch import Batch, Group, Kind, decode_batch, encode_batch
+from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.raft import LogView
 from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES
 from tests.core.raft.network import voters

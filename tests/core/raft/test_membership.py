@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import LEVELS_MAX, MEMBERS_MAX, MemberInfo, effective, from_batch
 from folkmoot.core.types import NodeId

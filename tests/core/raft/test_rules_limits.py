@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import Batch, Group, encode_batch
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.errors import NotLeader, Overloaded, RemoteProtocolError
+from folkmoot.core.protocol.batch import Batch, Group, encode_batch
 from folkmoot.core.raft import Append, AppendReply, Configuration, Role, TimeoutNow, VoteReply
 from folkmoot.core.raft.messages import INTEGER_MAX
 from folkmoot.core.raft.node import TERM_JUMP_MAX

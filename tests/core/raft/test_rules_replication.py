@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import Kind
 from folkmoot.core.config import RaftConfig
+from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.raft import Append, AppendReply, HardState
 from folkmoot.core.raft.trace import ProgressChanged
 from folkmoot.core.types import NodeId

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import FrameType, encode
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import FrameType, encode
+from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
-from folkmoot.core.replica.state_comparison import ROUND_MS
 from tests.core.members import Members, Wired
-from tests.core.replica.test_client_turns import ADD, Client
+from tests.core.replica.serving.test_backlog import ADD, Client
 from tests.core.replica.test_forwarding import follower_with_clients
 
 GET = [ADD[0], "get", []]

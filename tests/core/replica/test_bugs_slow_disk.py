@@ -9,7 +9,7 @@ import pytest
 from folkmoot.core.raft import Write
 from folkmoot.core.state.sessions import encode_open
 from tests.core.members import Members, OneMember
-from tests.core.replica.test_client_turns import ADD
+from tests.core.replica.serving.test_backlog import ADD
 from tests.core.replica.test_forwarding import follower_with_clients
 
 

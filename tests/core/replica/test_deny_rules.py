@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.core.replica.test_gatekeeper import ANN, Caller, cluster
-from tests.core.state.test_access import World
+from tests.core.replica.serving.test_access_control import ANN, Caller, cluster
+from tests.core.state.access.test_access import World
 from tests.fuzz.intruders import ROOT
 
 
@@ -24,7 +24,7 @@ def test_a_stray_character_is_rejected_only_on_admission(name):
 
 def test_a_logged_rule_still_applies(monkeypatch):
     # Admit the rule as an older leader would.
-    monkeypatch.setattr("folkmoot.core.replica.admission.check_rule", lambda *_: None)
+    monkeypatch.setattr("folkmoot.core.replica.serving.admission.check_rule", lambda *_: None)
     world = World()
     world.rule("wages\r", "read", allows=False)
     assert world.root.do(0, "set_rules", ANN, "wages\r", ["read"], None) == 1

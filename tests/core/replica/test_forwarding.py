@@ -7,17 +7,17 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig, RaftConfig, StorageConfig
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.replica.member_frames import FORWARD, check_forwarded, decode_forward
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.server.peer import PEER_FRAME_BYTES_MAX
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
 from tests.core.members import Members, Wired
-from tests.core.replica.test_client_turns import ADD, Client
+from tests.core.replica.serving.test_backlog import ADD, Client
 
 VALUE = b"x" * 100_000
 

@@ -10,7 +10,7 @@ import pytest
 
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import ConfigError
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.session import SessionClient

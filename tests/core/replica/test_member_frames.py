@@ -6,11 +6,17 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, GROUP_HEADER, Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import (
+    COMMANDS_HEADER,
+    GROUP_ENTRIES_MAX,
+    GROUP_HEADER,
+    Group,
+    Kind,
+)
+from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
 from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.types import NodeId

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from folkmoot.core.batch import Group, Kind
+from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.replica.outstanding_commands import (
     ROUND_BYTES,
     UNDER_WAY_BYTES,

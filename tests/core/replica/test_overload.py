@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
+from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.replica.outstanding_commands import (
     BATCH_BYTES_MIN,
     BATCH_S,
@@ -17,8 +17,8 @@ from folkmoot.core.replica.outstanding_commands import (
 )
 from folkmoot.core.state.machine import Context, Registry, command
 from tests.core.members import Members
-from tests.core.replica.test_client_output import Slow
-from tests.core.replica.test_client_turns import Client
+from tests.core.replica.serving.test_backlog import Client
+from tests.core.replica.serving.test_output import Slow
 from tests.core.replica.test_outstanding_commands import opened
 
 PER_BATCH = round(BATCH_S / 0.01)

@@ -8,9 +8,9 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig, NodeConfig
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts, Router

@@ -9,21 +9,21 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.batch import COMMANDS_HEADER, Group, Kind
 from folkmoot.core.budget.disk import DiskBudget, NoRoomToCompact
 from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.budget.reserve import MEASURE_BYTES_MAX
-from folkmoot.core.client_frames import FrameType, decode_operations, encode_commands
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, Kind
+from folkmoot.core.protocol.client_frames import FrameType, decode_operations, encode_commands
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.member_frames import decode_shortage, encode_shortage
 from folkmoot.core.replica.space_monitor import ANNOUNCEMENT_TTL_S, MEASURE_S, SpaceMonitor
 from folkmoot.core.replica.storage_full import sift
-from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import STORAGE, Members
-from tests.core.replica.test_client_turns import Client
+from tests.core.replica.serving.test_backlog import Client
 
 LEADER, OTHER = NodeId(1), NodeId(2)
 SHORT = Shortage(LEADER, 900, 1000)

@@ -16,11 +16,11 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.protocol.snapshot_data import Ledger
 from folkmoot.core.server import housekeeping
 from folkmoot.core.server.housekeeping import Housekeeping, Pace
 from folkmoot.core.snapshot.jobs import Roll, StorePort, Sweep
-from folkmoot.core.snapshot_data import Ledger
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.writer_thread import StorageWriter
 from tests.core.storage.history import Compactor, contents, equal

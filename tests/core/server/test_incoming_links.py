@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.server import incoming_links
 from folkmoot.core.server.incoming_links import STRANGERS_MAX, IncomingLinks
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import Members
-from tests.core.replica.test_connection import FakeLink
+from tests.core.replica.serving.test_connection import FakeLink
 
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineMissing
 from folkmoot.core.storage.known_faults import write_known_faults

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.server.peer import Absence, PeerLink, Peers
 from folkmoot.core.types import NodeId
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind, decode_batch
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.protocol.batch import Group, Kind, decode_batch
 from folkmoot.core.server.replay import Replay, single_entries
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -10,11 +10,11 @@ from anyio.abc import TaskStatus
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import StorageError
+from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.server.server import Server
 from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.wakeup import Waiter
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 
 NOW = 100.0

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import PermissionDenied, RemoteProtocolError
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 
 

@@ -11,10 +11,10 @@ import anyio
 import pytest
 from anyio.abc import TaskGroup
 
-from folkmoot.core.client.together import Together
-from folkmoot.core.client_frames import FrameType
+from folkmoot.core.client.command_collector import Together
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import FolkmootError, OperationTimeout, Overloaded
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,
     GROWTH,

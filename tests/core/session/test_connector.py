@@ -11,9 +11,9 @@ from itertools import pairwise
 
 import pytest
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import Consistency

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.errors import RemoteProtocolError, ResourceBroken, ResourceDeleted
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.session.events import BROKEN, DELETED, Event, EventChain, end_of_resource
 from folkmoot.core.session.resources import Target, Targets
-from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import pack
 
 TICK = pack([5, "tick", None])

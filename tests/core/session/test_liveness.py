@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.client_frames import RESUMED
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.client_frames import RESUMED
+from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.liveness import Doubt, Outage, SignsOfLife
-from folkmoot.core.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 
 LIMITS = LimitsConfig()
 

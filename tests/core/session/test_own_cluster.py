@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OtherCluster
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.core.session.queries import AdminRequest
 from tests.core.client_driver import CLUSTER, Driver

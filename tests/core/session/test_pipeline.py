@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import PART_BYTES
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConditionFailed, RemoteProtocolError, ResourceDeleted
+from folkmoot.core.protocol.client_frames import PART_BYTES
 from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.resources import Target, Targets

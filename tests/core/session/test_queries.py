@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.client_frames import READ_OVERHEAD_BYTES
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, RemoteProtocolError, UsageError
+from folkmoot.core.protocol.client_frames import READ_OVERHEAD_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query, Reads
 from folkmoot.core.session.resources import Targets

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import DIRECTORY, pack_operation
 from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.core.protocol.client_frames import DIRECTORY, pack_operation
 from folkmoot.core.session.resources import Target, Targets, check_name
 from folkmoot.transport.codec import unpack
 

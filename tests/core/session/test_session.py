@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.config import ClientConfig, LimitsConfig, limits_for_clients
 from folkmoot.core.errors import (
     ClosedError,
@@ -17,6 +16,7 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     SessionExpired,
 )
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.traffic import PAUSE_S

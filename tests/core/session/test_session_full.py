@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from folkmoot.core.client_frames import FrameType
 from folkmoot.core.errors import StorageFull
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from tests.core.client_driver import Driver

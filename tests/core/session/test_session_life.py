@@ -15,9 +15,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, RESUMED, STOOD_STILL, UNSERVED, FrameType
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import ConnectionLost, OutcomeUnknown, SessionExpired
+from folkmoot.core.protocol.client_frames import (
+    PROTOCOL_VERSION,
+    RESUMED,
+    STOOD_STILL,
+    UNSERVED,
+    FrameType,
+)
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency

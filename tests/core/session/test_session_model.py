@@ -25,9 +25,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import OutcomeUnknown, SessionExpired
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.client_frames import PART_BYTES, parts_max
 from folkmoot.core.config import ClientConfig, LimitsConfig, with_told_limits
 from folkmoot.core.errors import TooLarge
+from folkmoot.core.protocol.client_frames import PART_BYTES, parts_max
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query

@@ -7,9 +7,16 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import PROTOCOL_VERSION, FrameType, decode, encode, encode_commands
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import (
+    PROTOCOL_VERSION,
+    FrameType,
+    decode,
+    encode,
+    encode_commands,
+)
+from folkmoot.core.protocol.snapshot_files import ArchiveTable
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import backups
 from folkmoot.core.snapshot.backups import (
     BACKUPS_MAX,
@@ -18,7 +25,6 @@ from folkmoot.core.snapshot.backups import (
     SILENCE_S,
     STILL_S,
 )
-from folkmoot.core.snapshot_files import ArchiveTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.backup_file import Backup, BackupWriter
 from folkmoot.core.storage.memory import MemoryFiles

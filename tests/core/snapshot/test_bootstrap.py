@@ -11,7 +11,7 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
-from folkmoot.core.identity import NO_CLUSTER
+from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.server.replay import Replay
 from folkmoot.core.snapshot.bootstrap import Bootstrap, check_peer_limits
 from folkmoot.core.storage.log_store import LogStore

@@ -12,11 +12,11 @@ import pytest
 
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.protocol.snapshot_data import Frozen, RecordKind
+from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, TRIM_S, CompactionPolicy
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
-from folkmoot.core.snapshot_data import Frozen, RecordKind
-from folkmoot.core.space_shortage import Shortage
 from tests.core.scratch import Client, Log
 
 CONFIG = StorageConfig(

@@ -8,8 +8,9 @@ from unittest import mock
 import attrs
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import (
+from folkmoot.core.errors import StorageCorrupt, StorageFull
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import (
     PROTOCOL_VERSION,
     SECRET_BYTES,
     FrameType,
@@ -17,8 +18,8 @@ from folkmoot.core.client_frames import (
     encode,
     encode_commands,
 )
-from folkmoot.core.errors import StorageCorrupt, StorageFull
-from folkmoot.core.replica.connection import ClientConnection
+from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
+from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot.frames import (
     Ask,
@@ -37,12 +38,11 @@ from folkmoot.core.snapshot.trace import (
     SnapshotTaken,
     SnapshotTooLarge,
 )
-from folkmoot.core.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.transport.codec import unpack
 from folkmoot.transport.frame import FrameReader
 from tests.core.members import STORAGE, Members, OneMember, Wired
-from tests.core.replica.test_connection import FakeLink
+from tests.core.replica.serving.test_connection import FakeLink
 from tests.core.transfers import (
     KEEPS_LITTLE,
     WHOLE_LOG,

@@ -11,12 +11,12 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.batch import Kind
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.config import Member as MemberConfig
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
-from folkmoot.core.identity import Identity
-from folkmoot.core.replica.standing import WaitingForMembers
+from folkmoot.core.protocol.batch import Kind
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.replica.membership.lifecycle import WaitingForMembers
 from folkmoot.core.snapshot.new_cluster import BUMP, beginning
 from folkmoot.core.snapshot.trace import SnapshotTaken
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -8,7 +8,7 @@ from typing import Any, cast
 import attrs
 import pytest
 
-from folkmoot.core.log_write import LogPoint
+from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.raft import Raft, Role
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.compaction_policy import CompactionPort

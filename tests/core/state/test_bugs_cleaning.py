@@ -2,8 +2,8 @@
 
 from random import Random
 
-from folkmoot.core.batch import decode_batch
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.batch import decode_batch
 from tests.core.scratch import Client, Log, named
 from tests.core.snapshot_twin import SnapshotTwin, finish, restore
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from folkmoot.core.codec_record import CODEC_KEY
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.replica.state_comparison import _digest
+from folkmoot.core.protocol.codec_record import CODEC_KEY
+from folkmoot.core.replica.maintenance.state_comparison import _digest
 from folkmoot.core.state.machine import Registry
-from folkmoot.primitives.map_machine import ANY, MapMachine
+from folkmoot.primitives.maps.map_machine import ANY, MapMachine
 from tests.core.scratch import Log
 
 

@@ -8,9 +8,9 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.core.batch import Kind
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import Kind
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.fault_votes import (

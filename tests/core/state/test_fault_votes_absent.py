@@ -7,9 +7,15 @@ from unittest import mock
 import attrs
 import pytest
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, FLAG_UNSETTLED, Group, Kind, encode_batch
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.errors import BadCommand
+from folkmoot.core.protocol.batch import (
+    FLAG_CONFIGURATION,
+    FLAG_UNSETTLED,
+    Group,
+    Kind,
+    encode_batch,
+)
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.fault_votes import KEYS_MAX, SETTLED_MS, Findings, Reports, decode_findings
 from folkmoot.core.state.machine import Context, Registry, command

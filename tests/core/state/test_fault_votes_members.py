@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import as_of
 from folkmoot.core.replica.member_frames import FORWARD

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.storage_full import sift
-from folkmoot.core.space_shortage import Shortage, Supply
 from folkmoot.core.state import resource_directory
 from folkmoot.core.state.machine import (
     Context,

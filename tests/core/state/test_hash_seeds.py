@@ -15,9 +15,9 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.batch import Kind, decode_batch
-from folkmoot.core.client_frames import decode_operations
-from folkmoot.primitives.map_machine import MapMachine
+from folkmoot.core.protocol.batch import Kind, decode_batch
+from folkmoot.core.protocol.client_frames import decode_operations
+from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.core.histories import KEYS, MACHINES, History
 
 HISTORIES, BATCHES = 20, 30

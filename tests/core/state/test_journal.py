@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state import journal
 from folkmoot.core.state.journal import EndedSession, Journal, LossReport, decode_loss_report
 from folkmoot.transport.codec import pack

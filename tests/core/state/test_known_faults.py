@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind, decode_batch
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.batch import Group, Kind, decode_batch
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive

@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.client_frames import FrameType, encode_commands, error_fields
 from folkmoot.core.errors import (
     AnswerTooLarge,
     CommandError,
@@ -19,8 +18,9 @@ from folkmoot.core.errors import (
     SessionExpired,
     StorageFull,
 )
+from folkmoot.core.protocol.client_frames import FrameType, encode_commands, error_fields
 from folkmoot.core.state.machine import Context, QueryContext, Registry, command, query
-from tests.core.replica.test_hostile_frames import Caller
+from tests.core.replica.serving.test_hostile_frames import Caller
 from tests.core.scratch import Client, Log, Scratch, named
 from tests.fuzz.clients import pack
 from tests.fuzz.conversation import Conversation

@@ -8,8 +8,6 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind, decode_batch, encode_batch
-from folkmoot.core.client_frames import check_operation, decode_operations, encode_commands
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import (
     BadCommand,
@@ -17,6 +15,8 @@ from folkmoot.core.errors import (
     RemoteProtocolError,
     StorageCorrupt,
 )
+from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
+from folkmoot.core.protocol.client_frames import check_operation, decode_operations, encode_commands
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.multiplexer import Multiplexer

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import decode_batch
 from folkmoot.core.errors import CommandError, ConfigError
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.batch import decode_batch
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state import context
 from folkmoot.core.state.commands import CHANGED
 from folkmoot.core.state.events import PendingEvents

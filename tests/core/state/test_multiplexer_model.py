@@ -8,9 +8,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from folkmoot.core.batch import Group, Kind, decode_batch, encode_batch
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.state.apply_results import Applied, Results
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_expire, encode_keep_alive, encode_open

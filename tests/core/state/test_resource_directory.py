@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.batch import decode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError
+from folkmoot.core.protocol.batch import decode_batch
 from folkmoot.core.state.context import ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineMissing

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import CommandError, StorageCorrupt
-from folkmoot.core.snapshot_data import Items, RecordKind
+from folkmoot.core.protocol.snapshot_data import Items, RecordKind
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.multiplexer import MachineFault
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.restore import ItemContext, Restore
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
-from folkmoot.primitives.topic_machine import TopicMachine
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.transport.codec import pack, unpack
 from tests import low_bounds
 from tests.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server

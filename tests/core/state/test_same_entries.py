@@ -24,7 +24,7 @@ would be lost, or members would differ.
 - A bound on arguments alone belongs into the signature (Count, Size, Between): there it may change.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
 - Only reads or speed depend on it: add its name to NO_ENTRIES, and delete its line.
-- A level of core/levels.py has risen, or nobody has such entries: delete the line by hand, and run
+- A level of core/protocol/levels.py has risen, or nobody has such entries: delete the line by hand, and run
   .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
 """
 APART = {
@@ -120,6 +120,6 @@ def test_an_entry_does_the_same_whatever_limits_a_member_was_started_with() -> N
         for name, module in applying().items()
         for node in ast.walk(module)
         if isinstance(node, ast.Attribute) and node.attr in own
-        if name != "folkmoot.core.client_frames"  # it bounds frames, before the log
+        if name != "folkmoot.core.protocol.client_frames"  # it bounds frames, before the log
     }
     assert read == set()

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.core.client_frames import encode_commands
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.state.sessions import decode_keep_alive, decode_open, decode_session_id
 from folkmoot.transport.codec import pack
 from tests.core.scratch import Client, Log, codes, named, session_of

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.events import KEPT, PendingEvents
-from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import unpack
 from tests.core.scratch import Client, Log, named
 

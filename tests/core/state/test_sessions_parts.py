@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
-from folkmoot.core.batch import encode_batch
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import encode_batch
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state import sessions
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.events import KEPT, PendingEvents
@@ -16,7 +17,6 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.session_end import as_many_as_fit
 from folkmoot.core.state.sessions import Results, Session, SessionTable
-from folkmoot.core.unacknowledged_bytes import weight_of_events
 from folkmoot.transport.codec import pack, unpack
 
 Event = tuple[int, bytes, int]

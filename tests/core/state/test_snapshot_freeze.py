@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConfigError, StorageCorrupt, UsageError
-from folkmoot.core.snapshot_data import Items, Ledger, RecordKey, RecordKind
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.snapshot_data import Items, Ledger, RecordKey, RecordKind
 from folkmoot.core.state import snapshot_freeze
 from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.fault_votes import encode_findings

@@ -2,9 +2,9 @@
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind
-from folkmoot.primitives._expiry import EPOCH
-from folkmoot.primitives._map_compaction import SETS
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.primitives.maps._expiry import EPOCH
+from folkmoot.primitives.maps._map_compaction import SETS
 from tests.core.histories import History
 
 UNIX_MS = 1_800_000_000_000

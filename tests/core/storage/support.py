@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from random import Random
 
-from folkmoot.core.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles

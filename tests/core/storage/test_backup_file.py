@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError, StorageFull
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWriter, Description
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut

@@ -11,7 +11,7 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage import hard_state
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut

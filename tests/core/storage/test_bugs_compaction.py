@@ -12,9 +12,9 @@ from random import Random
 import attrs
 import pytest
 
-from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
-from folkmoot.core.log_write import LogPoint, Write
+from folkmoot.core.protocol.batch import Group, Kind, encode_batch
+from folkmoot.core.protocol.log_write import LogPoint, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segmented_log import SMALL_SEGMENTS_MAX

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.errors import StorageError
-from folkmoot.core.snapshot_data import Frozen
+from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.stored_snapshot import file_names
 from tests.core.storage.history import Compactor, Contents, contents, equal

@@ -14,10 +14,10 @@ from unittest import mock
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.errors import StorageError, StorageFull
-from folkmoot.core.log_write import HardState, Write
-from folkmoot.core.snapshot_data import Frozen, Ledger
+from folkmoot.core.protocol.batch import Group, Kind, encode_batch
+from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.storage import compaction, compaction_plan
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut

@@ -17,10 +17,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.log_write import HardState, Write
-from folkmoot.core.snapshot_data import Frozen, Ledger
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.compaction import Compaction
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut

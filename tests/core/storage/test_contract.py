@@ -7,7 +7,7 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.examination import examine
 from folkmoot.core.storage.memory import MemoryFiles

@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import attrs
 import pytest
 
-from folkmoot.core.batch import Batch
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
 from tests.core.storage.support import Log, batches

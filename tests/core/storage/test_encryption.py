@@ -12,7 +12,7 @@ from random import Random
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.storage import encrypted_backup
 from folkmoot.core.storage.backup_file import Backup, BackupWriter
 from folkmoot.core.storage.cipher import FORGED

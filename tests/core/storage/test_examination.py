@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.examination import Examination, examine, size_bytes_of
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles

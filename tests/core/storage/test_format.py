@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import HardState, LogPoint
-from folkmoot.core.snapshot_data import Frozen, Ledger, Parts, RecordKey
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.errors import StorageError
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.hard_state import NAME, SLOT_BYTES, HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from tests.core.storage.support import OWNER, lose_power

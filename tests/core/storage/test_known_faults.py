@@ -5,7 +5,7 @@ import random
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.fault_record import Fault
+from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.storage.known_faults import NAME, read_known_faults, write_known_faults
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 

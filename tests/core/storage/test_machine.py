@@ -13,8 +13,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from folkmoot.core.batch import Batch, Group, Kind, encode_batch
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
 from tests.core.storage.support import Log

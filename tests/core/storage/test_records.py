@@ -7,8 +7,8 @@ from zlib import crc32
 
 import pytest
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageCorrupt
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.storage.keyring import NO_KEYS
 from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles

@@ -12,8 +12,8 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.log_write import HardState, LogPoint
-from folkmoot.core.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest, recovery
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.manifest import SegmentEntry

@@ -23,11 +23,11 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.core.batch import Group, Kind, encode_batch
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
-from folkmoot.core.identity import Identity
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.batch import Group, Kind, encode_batch
+from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId

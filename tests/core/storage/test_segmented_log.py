@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import open_directory

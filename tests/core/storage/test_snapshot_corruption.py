@@ -13,9 +13,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
-from folkmoot.core.log_write import LogPoint
-from folkmoot.core.snapshot_data import Frozen, Ledger
-from folkmoot.core.snapshot_files import ArchiveTable, FileKind, SnapshotFileEntry
+from folkmoot.core.protocol.log_write import LogPoint
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
+from folkmoot.core.protocol.snapshot_files import ArchiveTable, FileKind, SnapshotFileEntry
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.compaction import Compaction
 from folkmoot.core.storage.log_store import LogStore

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.log_write import HardState
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.core.batch import Batch
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles

@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import StorageConfig
-from folkmoot.core.log_write import HardState, Write
+from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.incoming_snapshot import Incoming

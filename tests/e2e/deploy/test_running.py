@@ -13,8 +13,8 @@ from pathlib import Path
 import attrs
 import pytest
 
-from folkmoot import certificates
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Role
 from tests.e2e.deploy import files
 from tests.e2e.deploy.hosts import ISOLATED, Host, Network, until

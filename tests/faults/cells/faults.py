@@ -15,7 +15,7 @@ from typing import Literal
 
 import attrs
 
-from folkmoot.cli.exits import ExitCode
+from folkmoot.cli.common.exits import ExitCode
 from tests.faults.cells.network import between, dropping, of_connections, one_way
 from tests.faults.cells.system import CellFailed, run, wait_until
 from tests.faults.cells.testbed import FOLKMOOT, RESERVE_BYTES, Program, Server, Testbed

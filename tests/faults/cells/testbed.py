@@ -14,8 +14,8 @@ from typing import Any
 import anyio
 
 import folkmoot
-from folkmoot.cli.members import ask
-from folkmoot.cli.processes import ending
+from folkmoot.cli.common.members import ask
+from folkmoot.cli.local.processes import ending
 from tests.faults.cells.clock import Clock
 from tests.faults.cells.disk import Disk
 from tests.faults.cells.network import Host

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, Batch, Kind
-from folkmoot.core.client_frames import decode_operations
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
+from folkmoot.core.protocol.client_frames import decode_operations
 from folkmoot.core.raft import Message, Ready, Write
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
-from folkmoot.core.state.policy import LOCAL
 from tests.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:

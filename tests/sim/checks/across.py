@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.choice import NUMBER_BITS
+from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.sim.across import EITHER, SOLD

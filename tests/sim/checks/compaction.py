@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.storage import incoming_snapshot, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
 from tests.sim.checks import Checker

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Configuration, Ready, Role
 from folkmoot.core.raft.trace import Committed, RoleChanged
 from tests.core.raft.invariants import check_members

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import (
     AppendReply,
     Configuration,

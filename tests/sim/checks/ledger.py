@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import BATCH_HEADER, Batch
+from folkmoot.core.protocol.batch import BATCH_HEADER, Batch
 from folkmoot.core.raft import Ready, Role, TraceEvent, VoteRequest, Write
 from folkmoot.core.raft.trace import Committed, QuorumLost, RoleChanged, Truncated, VoteAnswered
 from tests.sim.checks import Checker

@@ -11,8 +11,8 @@ from folkmoot.core.errors import LimitExceeded
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.journal import REVOKED, UNREAD
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.primitives._grant_queue import GrantQueue
-from folkmoot.primitives._subscriptions import Subscriptions
+from folkmoot.primitives.base.grant_queue import GrantQueue
+from folkmoot.primitives.watching.subscription_table import Subscriptions
 from folkmoot.transport.codec import unpack
 from tests.sim.checks import Checker, Done, Step
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Append, Configuration, Message, Ready, Role, TimeoutNow, VoteRequest
 from folkmoot.core.raft.trace import VoteAnswered
 from folkmoot.core.types import NodeId

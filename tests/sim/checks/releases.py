@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import FLAG_CONFIGURATION, Batch
 from folkmoot.core.errors import BadCommand
+from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.types import NodeId
 from tests.sim.checks import Checker, Step

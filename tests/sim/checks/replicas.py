@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.core.batch import Batch
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from tests.sim.checks import Checker
 from tests.sim.scheduler import end_of

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.batch import COMMANDS_HEADER, Kind
 from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Kind
 from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.transport.codec import pack
 from tests.sim.checks import NOT_COUNTED, Checker, Step

@@ -1,0 +1,1051 @@
+"""The cluster as an application sees it: enter it, and ask it for primitives by name.
+
+A thin face over a client and, where the cluster is embedded, the node. `folkmoot/api/opening.py`
+makes one.
+
+    async with folkmoot.open() as cluster:
+        async with cluster.lock("nightly").hold(timeout=5) as held: ...
+
+What is asked for by name does no I/O: it may be made before the cluster is entered, and opens with
+its first operation. An exception of the body passes through unchanged, never in a group.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
+from datetime import tzinfo
+from functools import wraps
+from inspect import iscoroutinefunction
+from random import Random
+from types import TracebackType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Literal,
+    ParamSpec,
+    Self,
+    TypeVar,
+    Unpack,
+    overload,
+)
+
+import attrs
+
+from folkmoot.api.background_task import BackgroundTask
+from folkmoot.api.surroundings import SURROUNDINGS
+from folkmoot.api.transaction import Transaction
+from folkmoot.api.url import SCHEME, shared_path
+from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
+from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.core.client.stats import ClientStats, stats_of
+from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    LockTimeout,
+    ResourceDeleted,
+    UsageError,
+)
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.resources import check_name
+from folkmoot.core.state.machine import Machine
+from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.coordination.barrier import Barrier
+from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.coordination.election import Election
+from folkmoot.primitives.coordination.group import Group
+from folkmoot.primitives.coordination.latch import Latch
+from folkmoot.primitives.coordination.registry import Registry
+from folkmoot.primitives.data.counter import Counter
+from folkmoot.primitives.data.id_generator import IdGenerator
+from folkmoot.primitives.data.list import List
+from folkmoot.primitives.data.multi_map import MultiMap
+from folkmoot.primitives.data.set import Set
+from folkmoot.primitives.data.tree import Tree
+from folkmoot.primitives.data.value import Value
+from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.locking.locks import Locks
+from folkmoot.primitives.locking.rate_limiter import RateLimiter
+from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
+from folkmoot.primitives.locking.semaphore import Semaphore
+from folkmoot.primitives.maps.counter_map import CounterMap
+from folkmoot.primitives.maps.map import Map
+from folkmoot.primitives.maps.sorted_map import SortedMap
+from folkmoot.primitives.messaging.queue import Queue
+from folkmoot.primitives.messaging.schedule import Schedule
+from folkmoot.primitives.messaging.topic import Topic, TopicRetention
+from folkmoot.primitives.values.encoding import ResourceCodec
+from folkmoot.transport.link import Transport
+
+if TYPE_CHECKING:
+    from folkmoot.api.explanation import Explanation
+    from folkmoot.api.hand_over import HandOver
+    from folkmoot.primitives.values.encoding import Codec, CodecName
+
+P = ParamSpec("P")
+R = TypeVar("R")
+V = TypeVar("V")
+
+logger = loggers.general
+
+_PAGE = 1000
+
+
+@attrs.frozen
+class ResourceInfo:
+    """A resource, as listed by `Cluster.resources()`."""
+
+    name: str
+    id: int
+    type_name: str
+    type_version: int
+    config: Mapping[str, Any]
+    sessions: int
+    """Number of sessions that have the resource open."""
+    broken: str | None = None
+    """Why the resource's state machine failed, or `None`. A broken resource can only be deleted."""
+
+
+Resources = list[ResourceInfo]
+Names = list[str]
+
+
+@instead(
+    {
+        "with": "async with folkmoot.open() as cluster:",
+        "await": "async with folkmoot.open() as cluster:",
+        "connect": "await cluster.start()",
+        "lock(timeout=)": "cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)",
+    }
+)
+class Cluster:
+    """A client session, and the entry point to every primitive.
+
+    Create one with `folkmoot.open()` and enter it with `async with`. Entering does not wait for a
+    connection; use `wait_ready()` for that. Leaving closes the session and releases everything that
+    it holds.
+
+    Methods such as `lock()` and `map()` do no I/O: the resource is created on first use. All
+    primitives share one namespace, and each name has one type.
+    """
+
+    def __init__(
+        self,
+        addresses: list[str] | None,
+        data_dir: str | None,
+        *,
+        machines: Iterable[type[Machine]] = (),
+        config: ClientConfig | None = None,
+        client: Client | None = None,
+    ) -> None:
+        """`client`: one to use in the place of a new one."""
+        self._addresses = addresses
+        self._data_dir = data_dir
+        self._shared_dir = shared_path(addresses[0]) if addresses else None
+        self._machines = tuple(machines)
+        surroundings = SURROUNDINGS.get()
+        rng = None if surroundings is None else Random(surroundings.random.random())
+        self._client = client or Client(config=config, rng=rng)
+        if surroundings is not None:
+            surroundings.clients.append(self._client)
+        if "opentelemetry.sdk" in sys.modules:
+            from folkmoot.integrations.opentelemetry import OpenTelemetry
+
+            self._client.telemetry = OpenTelemetry()
+        self._background: BackgroundTask | None = None
+        """Where it runs, once it was started."""
+        self._leaving: Waiter[bool]
+        """Done when it is to end: whether in a hurry."""
+
+    # entering and leaving
+
+    async def start(self) -> Self:
+        """Start the client and any embedded server, without `async with`.
+
+        Use this in a framework's startup hook or a fixture. Any task can call `close()` later.
+
+        Returns:
+            This cluster.
+
+        Raises:
+            UsageError: The cluster was already started.
+        """
+        if self._background is not None:
+            raise UsageError(f"{self!r} was already started: call folkmoot.open() for a new one")
+        self._background = BackgroundTask(self._run)
+        self._leaving = Waiter()
+        await self._background.start()
+        return self
+
+    async def close(self) -> None:
+        """Close the session, release its grants and stop any embedded server. Idempotent.
+
+        Raises:
+            StorageError: A storage failure had stopped the embedded server.
+        """
+        await self._close(hurried=False)
+
+    async def _close(self, *, hurried: bool) -> None:
+        if self._background is not None:
+            self._leaving.set_result(hurried)
+            await self._background.wait_ended()
+            error, self._background.error = self._background.error, None
+            if error is not None:
+                raise error
+
+    async def __aenter__(self) -> Self:
+        """Start it. Does not wait for the network."""
+        return await self.start()
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        """Close it; in a hurry where the body was cancelled, or the program is to end."""
+        await self._close(hurried=exc is not None and not isinstance(exc, Exception))
+
+    async def _run(self, started: Callable[[], None]) -> None:
+        """Run the client, and the node where it is embedded, until `close`."""
+        node = None
+        async with AsyncExitStack() as stack:
+            if path := os.environ.get("FOLKMOOT_HISTORY"):
+                self._record(path, stack)
+            if self._addresses is not None:
+                transport = await stack.enter_async_context(self._transport())
+                self._client.use(self._addresses, transport)
+            else:
+                from folkmoot.node import Node  # servers only where one is embedded
+
+                if self._data_dir is not None and sys.platform == "linux":
+                    from folkmoot.shared.path_claim import check_not_replaced
+
+                    check_not_replaced(self._data_dir)
+                storage = StorageConfig(keyring=os.environ.get("FOLKMOOT_STORAGE_KEYRING", ""))
+                config = NodeConfig(data_dir=self._data_dir, storage=storage)
+                node = Node(config, machines=self._machines)
+                await stack.enter_async_context(node)
+                if self._data_dir is not None:
+                    from folkmoot.shared.dead_sessions import close_dead_sessions
+                    from folkmoot.shared.layout import Layout
+
+                    close_dead_sessions(node.server.replica, Layout(self._data_dir))
+                self._client.use([node.client_address], node.transport)
+            stack.push(self._log_failure)
+            await stack.enter_async_context(self._client)
+            started()
+            try:
+                await self._client.leave(hurried=await self._leaving.wait())
+            except BaseException:  # the node's task group cancels this where its server has stopped
+                if node is not None and node.failed is not None:
+                    self._client.end(f"the embedded server has stopped: {node.failed}")
+                raise
+
+    def _log_failure(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Say why the client has ended by itself: only `close` raises it, which may never come."""
+        if isinstance(error, Exception) and not self._leaving.done:
+            self._client.log_error("the client", error)
+
+    def _record(self, path: str, stack: AsyncExitStack) -> None:
+        from folkmoot.history.recorder import FileRecorder
+
+        client, simulated = self._client, SURROUNDINGS.get()
+        run_id = b"" if simulated is None else simulated.run_id
+        recorder = FileRecorder(path, client.core, client.name, run_id)
+        client.recorder = stack.enter_context(closing(recorder))
+
+    def _transport(self) -> AbstractAsyncContextManager[Transport]:
+        surroundings = SURROUNDINGS.get()
+        if self._shared_dir is not None:
+            if surroundings is not None:
+                raise UsageError(f"{self!r} cannot be simulated: open the simulation's URL")
+            from folkmoot.shared.transport import open_transport
+
+            return open_transport(self._shared_dir, self._machines)
+        if surroundings is not None:
+            return surroundings.transport()
+        from folkmoot.transport.credentials import credentials_in
+        from folkmoot.transport.tcp import TcpTransport
+
+        return TcpTransport(credentials=credentials_in(self._client.config.tls))
+
+    # primitives
+
+    @overload
+    def map(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> Map[Any]: ...
+    @overload
+    def map(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Map[V]: ...
+    def map(self, name: str, type: Any = None, *, codec: Any = None) -> Map[Any]:
+        """Return the named key-value map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "map")
+        return Map(resource, type, codec=_bound(resource, codec))
+
+    def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
+        """Return the named distributed lock.
+
+        Args:
+            name: The resource's name.
+            lock_delay: Seconds to delay the next grant after a holder is lost. A normal release is
+                not delayed.
+        """
+        config = Lock.configuration(lock_delay)
+        return Lock(self._builtin(name, "lock", config=config))
+
+    def read_write_lock(self, name: str) -> ReadWriteLock:
+        """Return the named read-write lock.
+
+        Args:
+            name: The resource's name.
+        """
+        return ReadWriteLock(self._builtin(name, "read_write_lock"))
+
+    def semaphore(self, name: str, *, permits: int | None = None) -> Semaphore:
+        """Return the named semaphore.
+
+        Args:
+            name: The resource's name.
+            permits: Number of permits when the semaphore is created. The default is 1.
+        """
+        config = Semaphore.configuration(permits)
+        return Semaphore(self._builtin(name, "semaphore", config=config))
+
+    @overload
+    def election(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> Election[Any]: ...
+    @overload
+    def election(
+        self, name: str, type: type[V], *, codec: CodecName | None = None
+    ) -> Election[V]: ...
+    def election(self, name: str, type: Any = None, *, codec: Any = None) -> Election[Any]:
+        """Return the named leader election.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that candidates publish.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "election")
+        return Election(resource, type, codec=_bound(resource, codec))
+
+    def counter(self, name: str, *, bounds: tuple[int | None, int | None] | None = None) -> Counter:
+        """Return the named counter.
+
+        Args:
+            name: The resource's name.
+            bounds: Inclusive `(lowest, highest)` values. `None` stands for the signed 64-bit limit.
+
+        Raises:
+            ConfigError: `bounds` is not a pair.
+        """
+        config = Counter.configuration(bounds)
+        return Counter(self._builtin(name, "counter", config=config))
+
+    def latch(self, name: str, *, count: int | None = None) -> Latch:
+        """Return the named countdown latch.
+
+        Args:
+            name: The resource's name.
+            count: The initial count, or `None` if another client supplies it.
+        """
+        return Latch(self._builtin(name, "latch"), count)
+
+    def barrier(self, name: str, *, parties: int) -> Barrier:
+        """Return the named barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
+        config = Barrier.configuration(parties)
+        return Barrier(self._builtin(name, "barrier", config=config))
+
+    def double_barrier(self, name: str, *, parties: int) -> DoubleBarrier:
+        """Return the named double barrier.
+
+        Args:
+            name: The resource's name.
+            parties: Number of parties in each round.
+        """
+        config = DoubleBarrier.configuration(parties)
+        return DoubleBarrier(self._builtin(name, "double_barrier", config=config))
+
+    @overload
+    def value(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> Value[Any]: ...
+    @overload
+    def value(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Value[V]: ...
+    def value(self, name: str, type: Any = None, *, codec: Any = None) -> Value[Any]:
+        """Return the named single value.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "value")
+        return Value(resource, type, codec=_bound(resource, codec))
+
+    @overload
+    def sorted_map(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> SortedMap[Any]: ...
+    @overload
+    def sorted_map(
+        self, name: str, type: type[V], *, codec: CodecName | None = None
+    ) -> SortedMap[V]: ...
+    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None) -> SortedMap[Any]:
+        """Return the named sorted map.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "sorted_map")
+        return SortedMap(resource, type, codec=_bound(resource, codec))
+
+    @overload
+    def multi_map(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> MultiMap[Any]: ...
+    @overload
+    def multi_map(
+        self, name: str, type: type[V], *, codec: CodecName | None = None
+    ) -> MultiMap[V]: ...
+    def multi_map(self, name: str, type: Any = None, *, codec: Any = None) -> MultiMap[Any]:
+        """Return the named multimap, which stores a set of values for each key.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "multi_map")
+        return MultiMap(resource, type, codec=_bound(resource, codec))
+
+    @overload
+    def list(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> List[Any]: ...
+    @overload
+    def list(self, name: str, type: type[V], *, codec: CodecName | None = None) -> List[V]: ...
+    def list(self, name: str, type: Any = None, *, codec: Any = None) -> List[Any]:
+        """Return the named list.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "list")
+        return List(resource, type, codec=_bound(resource, codec))
+
+    @overload
+    def tree(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> Tree[Any]: ...
+    @overload
+    def tree(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Tree[V]: ...
+    def tree(self, name: str, type: Any = None, *, codec: Any = None) -> Tree[Any]:
+        """Return the named tree, which stores values at paths such as `"/a/b"`.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "tree")
+        return Tree(resource, type, codec=_bound(resource, codec))
+
+    @overload
+    def group(
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+    ) -> Group[Any]: ...
+    @overload
+    def group(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Group[V]: ...
+    def group(self, name: str, type: Any = None, *, codec: Any = None) -> Group[Any]:
+        """Return the named membership group.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values that members publish.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+        """
+        resource = self._builtin(name, "group")
+        return Group(resource, type, codec=_bound(resource, codec))
+
+    def set(self, name: str) -> Set:
+        """Return the named set of strings.
+
+        Args:
+            name: The resource's name.
+        """
+        return Set(self._builtin(name, "set"))
+
+    def counter_map(self, name: str) -> CounterMap:
+        """Return the named map of counters.
+
+        Args:
+            name: The resource's name.
+        """
+        return CounterMap(self._builtin(name, "counter_map"))
+
+    def registry(self, name: str) -> Registry:
+        """Return the named service registry.
+
+        Args:
+            name: The resource's name.
+        """
+        return Registry(self._builtin(name, "registry"))
+
+    def id_generator(self, name: str, *, block: int = 1) -> IdGenerator:
+        """Return the named generator of unique IDs.
+
+        Args:
+            name: The resource's name.
+            block: Number of IDs to reserve with each request to the cluster.
+        """
+        return IdGenerator(self._builtin(name, "id_generator"), block=block)
+
+    def rate_limiter(
+        self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
+    ) -> RateLimiter:
+        """Return the named rate limiter.
+
+        Args:
+            name: The resource's name.
+            rate: Number of permits per period.
+            per: The period in seconds, at least 0.001.
+            burst: Maximum number of permits available at once. The default is `rate`.
+        """
+        config = RateLimiter.configuration(rate, per, burst)
+        return RateLimiter(self._builtin(name, "rate_limiter", config=config))
+
+    @overload
+    def queue(
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        size: int | None = None,
+        attempts: int | None = None,
+        retry_delay: Duration = 1,
+    ) -> Queue[Any]: ...
+    @overload
+    def queue(
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        size: int | None = None,
+        attempts: int | None = None,
+        retry_delay: Duration = 1,
+    ) -> Queue[V]: ...
+    def queue(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        size: int | None = None,
+        attempts: int | None = None,
+        retry_delay: Duration = 1,
+    ) -> Queue[Any]:
+        """Return the named work queue.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            size: Maximum number of items. The default is 100,000.
+            attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
+                retries forever.
+            retry_delay: Seconds before an item that this client failed is delivered again. It
+                doubles with each attempt.
+        """
+        config = Queue.configuration(size, attempts)
+        resource = self._builtin(name, "queue", config=config)
+        return Queue(resource, type, codec=_bound(resource, codec), retry_delay=retry_delay)
+
+    def schedule(
+        self,
+        name: str,
+        cron: str | None = None,
+        *,
+        every: Duration | None = None,
+        timezone: str | tzinfo = "UTC",
+    ) -> Schedule:
+        """Return the named schedule.
+
+        All processes that run it must use the same timing. `describe()` needs none.
+
+        Args:
+            name: The resource's name.
+            cron: A cron expression.
+            every: An interval in seconds, as an alternative to `cron`.
+            timezone: The IANA name or `tzinfo` of the zone in which `cron` is evaluated.
+
+        Raises:
+            UsageError: Both `cron` and `every` are given, or one is invalid.
+        """
+        from folkmoot.api.occurrences import Cron, Every
+
+        if cron is not None and every is not None:
+            raise UsageError(
+                f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
+            )
+        occurrences = Every(every) if every is not None else cron and Cron(cron, timezone)
+        return Schedule(self._builtin(name, "schedule"), occurrences or None)
+
+    @overload
+    def topic(
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        **retention: Unpack[TopicRetention],
+    ) -> Topic[Any]: ...
+    @overload
+    def topic(
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        **retention: Unpack[TopicRetention],
+    ) -> Topic[V]: ...
+    def topic(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        **retention: Unpack[TopicRetention],
+    ) -> Topic[Any]:
+        """Return the named publish/subscribe topic.
+
+        Args:
+            name: The resource's name.
+            type: The type of the values. By default, any value that the codec supports.
+            codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
+        """
+        config = Topic.configuration(**retention)
+        resource = self._builtin(name, "topic", config=config)
+        return Topic(resource, type, codec=_bound(resource, codec))
+
+    def locks(
+        self,
+        *names: str,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+    ) -> Locks:
+        """Hold several locks together: `async with cluster.locks("a", "b") as held`.
+
+        The requests are queued atomically, so two such calls cannot deadlock, whatever the order of
+        the names.
+
+        Args:
+            *names: The names of the locks.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the locks are revoked, counted from when all are held.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grants, keyed by name.
+
+        Raises:
+            LockTimeout: On entry, the timeout expired. None of the locks is held.
+            LockLost: A lock was lost before the block ended.
+            UsageError: No names, or too many, were given.
+        """
+        return Locks({name: self.lock(name) for name in names}, timeout, ttl, label)
+
+    def transaction(self, *, timeout: Duration | None = None) -> Transaction:
+        """Apply writes to several resources atomically.
+
+        ```python
+        async with cluster.transaction() as t:
+            t.do(stock.set, "apples", 3, if_version=7)
+            sold = t.do(counter.add, 1)
+        print(sold.value)
+        ```
+
+        The operations are sent when the block ends, unless it raises.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            An async context manager that yields the transaction.
+
+        Raises:
+            CommandError: On exit, the error of the operation that was rejected. None of the
+                operations is applied.
+        """
+        return Transaction(self._client, timeout)
+
+    async def wait_any(
+        self, *what: Proxy | Callable[..., Awaitable[Any]], timeout: Duration | None = None
+    ) -> tuple[int, Any]:
+        """Wait for the first of several events.
+
+        ```python
+        position, held = await cluster.wait_any(lock_a, lock_b, stop.wait, timeout=5)
+        ```
+
+        The cluster selects one winner, so no other lock is acquired and no other item is delivered.
+        If several are ready, the earliest argument wins.
+
+        Args:
+            *what: Locks, semaphores, elections, queues, latches or waiting methods. Bind arguments
+                with `partial(counter.wait_for, at_least=3)`.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The winner's position and its result. You must enter or release a returned grant.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            LimitExceeded: 1,000 calls are already waiting.
+        """
+        from folkmoot.api.wait_any import wait_any
+
+        return await wait_any(self._client, what, timeout)
+
+    @overload
+    def exclusive(
+        self, name: str, *, timeout: Duration | None = None, skip: Literal[False] = False
+    ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Awaitable[R]]]: ...
+    @overload
+    def exclusive(
+        self, name: str, *, timeout: Duration | None = None, skip: Literal[True]
+    ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Awaitable[R | None]]]: ...
+    def exclusive(
+        self, name: str, *, timeout: Duration | None = None, skip: bool = False
+    ) -> Callable[[Callable[P, Awaitable[Any]]], Callable[P, Awaitable[Any]]]:
+        """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
+
+        Calls run one at a time across all processes. If the lock is lost, the call raises
+        `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
+        only once per occurrence, use `schedule()`.
+
+        Args:
+            name: The lock's name.
+            timeout: Seconds that each call waits for the lock before raising `LockTimeout`.
+            skip: If the lock is held, return `None` without calling the function.
+
+        Returns:
+            The decorator.
+        """
+        lock = self.lock(name)
+
+        def decorate(function: Callable[P, Awaitable[Any]]) -> Callable[P, Awaitable[Any]]:
+            if not iscoroutinefunction(function):
+                raise UsageError(
+                    f"exclusive({name!r}) needs `async def`; in threads, use folkmoot.sync"
+                )
+
+            @wraps(function)
+            async def call(*args: P.args, **options: P.kwargs) -> Any:
+                try:
+                    grant = await lock.acquire(timeout=0 if skip else timeout)
+                except LockTimeout:
+                    if skip:
+                        return None
+                    raise
+                async with grant:
+                    return await function(*args, **options)
+
+            return call
+
+        return decorate
+
+    def _builtin(
+        self, name: str, type_name: str, config: Mapping[str, object] | None = None
+    ) -> ResourceHandle:
+        for machine in self._machines:
+            if machine.type_name == type_name and not machine.__module__.startswith("folkmoot."):
+                raise UsageError(
+                    f"The built-in {type_name} is unavailable because {machine.__name__} has its "
+                    f"type_name. Use cluster.resource({machine.__name__}, {name!r})."
+                )
+        return self._client.resource(name, type_name, config=config)
+
+    def resource(
+        self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None
+    ) -> ResourceHandle:
+        """Return a handle to a resource backed by a custom state machine.
+
+        Register the machine with the servers through `open(machines=...)` or `Node(machines=...)`.
+
+        Args:
+            machine: The state machine's class.
+            name: The resource's name.
+            config: The configuration passed to the machine when the resource is created.
+
+        Returns:
+            A handle for calls such as `stock.command(Stock.take, 3)`.
+
+        Raises:
+            UsageError: `machine` is not a state machine class.
+        """
+        if not hasattr(machine, "type_name"):
+            raise UsageError(
+                f"resource({machine!r}, ...): the first argument must be a Machine class"
+            )
+        found = self._client.resource(name, machine.type_name, machine.type_version, config)
+        found.machine = machine
+        return found
+
+    # the connection
+
+    @property
+    def state(self) -> ConnectionState:
+        """The current state of the connection and session."""
+        return self._client.state
+
+    @property
+    def client(self) -> Client:
+        """The underlying client, for use by custom proxies."""
+        return self._client
+
+    def states(self) -> StateChanges:
+        """Watch the connection state: `async with cluster.states() as changes`.
+
+        Returns:
+            An async context manager and iterator of `StateChange` events.
+        """
+        return self._client.states()
+
+    def stats(self) -> ClientStats:
+        """Return this client's request counts, pending operations and grants."""
+        return stats_of(self._client)
+
+    async def wait_ready(self, timeout: Duration | None = None) -> None:
+        """Wait until the client has a session.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired. The message lists each address and why it failed.
+        """
+        await self._client.wait_ready(timeout)
+
+    @property
+    def is_embedded(self) -> bool:
+        """Whether the cluster's only server runs in this process."""
+        return self._addresses is None
+
+    def again(self) -> Cluster:
+        """Return a new, unstarted `Cluster` with the same addresses and settings."""
+        config = self._client.config
+        return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
+
+    # the directory, and the servers
+
+    async def resources(self, *, prefix: str = "", timeout: Duration | None = None) -> Resources:
+        """List resources in name order.
+
+        The list is read in pages, so it can miss concurrent creations and deletions.
+
+        Args:
+            prefix: List only names that start with this string.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            One `ResourceInfo` for each resource.
+        """
+        from folkmoot.core.state.resource_directory import Directory
+
+        directory, found, after = self._client.directory, Resources(), ""
+        left = Deadline(timeout)
+        while True:
+            page = (prefix, after, _PAGE)
+            rows, _ = await directory.query(Directory.list, *page, timeout=left.seconds())
+            found += [ResourceInfo(*row) for row in rows]
+            if len(rows) < _PAGE:
+                return found
+            after = rows[-1][0]
+
+    async def delete(self, name: str, *, timeout: Duration | None = None) -> bool:
+        """Delete a resource and its contents for all clients.
+
+        Clients that use it get `ResourceDeleted`. Deleting a held lock or election ends mutual
+        exclusion: another client can acquire it before the old holder is notified.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the resource existed.
+        """
+        from folkmoot.core.state.resource_directory import Directory
+
+        check_name(name, self._client.limits.name_bytes_max)
+        directory, left = self._client.directory, Deadline(timeout)
+        row, _ = await directory.query(Directory.find, name, timeout=left.seconds())
+        if row is None:
+            return False
+        with suppress(ResourceDeleted):  # by another, or because nobody used it any more
+            while ahead := await directory.command(
+                Directory.delete, row[1], timeout=left.seconds()
+            ):
+                # Its tokens are ahead of the log: let that catch up, by commands that do nothing.
+                for _ in range(min(ahead - 1, 100, self._client.config.outbox_max // 2)):
+                    directory.send(Directory.choice_over, 0).abandon()
+        return True
+
+    async def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
+        """Return a resource's recorded codec, without creating the resource.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
+        """
+        from folkmoot.api.stored_values import describe_stored
+
+        info = await describe_stored(self._client, name, timeout=timeout)
+        return None if info is None else info.codec
+
+    async def set_codec(
+        self, name: str, codec: str | None, *, timeout: Duration | None = None
+    ) -> None:
+        """Record the codec of a resource's existing values. They are not checked or converted.
+
+        Args:
+            name: The resource's name.
+            codec: `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` removes the record.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            UsageError: The resource does not exist, or has no choice of codec.
+            BadCommand: The cluster is below feature level 3.
+        """
+        from folkmoot.api.stored_values import record_codec
+
+        await record_codec(self._client, name, codec, timeout=timeout)
+
+    def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
+        """Reserve this client's locks, permits and leaderships for a replacement process.
+
+        ```python
+        async with cluster.hand_over() as offer:
+            await path.write_text(offer)  # for take_over()
+        ```
+
+        Entering stops the guarded blocks and waits for them to exit. Leaving closes this cluster
+        object. Its users get `GrantLost` with the cause `"handed over"`, or `ClosedError`. If the
+        block raises, the grants are released instead.
+
+        Args:
+            within: Seconds for which the grants stay reserved for `take_over()`.
+            timeout: Seconds to wait for the guarded blocks to exit.
+
+        Returns:
+            An async context manager that yields the offer, a string.
+        """
+        from folkmoot.api.hand_over import HandOver
+
+        return HandOver(self._client, within, timeout)
+
+    async def take_over(
+        self, offer: str, *, within: Duration = 10, timeout: Duration | None = None
+    ) -> Names:
+        """Claim the grants that another process reserved with `hand_over()`.
+
+        Then acquire each one as usual. It is granted immediately with a new fencing token,
+        including to a caller that is already waiting.
+
+        Args:
+            offer: The string that `hand_over()` yielded.
+            within: Seconds after which grants that you have not acquired are released.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The names of the resources. Empty if the offer has expired or was already used.
+        """
+        from folkmoot.api.hand_over import take_over
+
+        return await take_over(self._client, offer, within, timeout)
+
+    async def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:
+        """Return the connected server's view of the cluster. Works without a leader.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        return await self._ask("status", timeout=timeout)
+
+    async def explain(self, name: str, *, timeout: Duration | None = None) -> Explanation:
+        """Report a resource's recent events, such as who acquired a lock and why it was lost.
+
+        The connected server responds from its own bounded journal, even without a leader.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            An `Explanation`, which prints as a readable report.
+        """
+        from folkmoot.api.explanation import explanation
+
+        check_name(name, self._client.limits.name_bytes_max)
+        return explanation(name, await self._ask("explain", name, timeout=timeout))
+
+    async def _ask(self, question: str, *args: object, timeout: Duration | None) -> dict[str, Any]:
+        """Ask the connected server what changes nothing."""
+        client = self._client
+        left = Deadline(client.default_timeout_s if timeout is None else timeout)
+        retry = Retry(client, left, is_established=False)
+        return dict(await retry.run(lambda: client.admin(question, *args, timeout=left.seconds())))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Another process gets what describes it, and opens a session of its own."""
+        if self._addresses is None:
+            raise UsageError(f"{self!r} is in this process, and cannot be sent to another one")
+        machines = self._machines if self._shared_dir else ()  # it may have to start the server
+        return _described, (self._addresses, self._client.config, machines)
+
+    def __repr__(self) -> str:
+        if self._addresses is not None:
+            where = ("" if self._shared_dir else SCHEME) + ",".join(self._addresses)
+        else:
+            where = f"in {self._data_dir}" if self._data_dir else "in memory"
+        return f"<Cluster {where}, {self.state.value}>"
+
+
+def _bound(resource: ResourceHandle, codec: object) -> Any:
+    """Return the `codec=` for a proxy that keeps and follows the resource's record."""
+    return ResourceCodec(resource.target, codec)
+
+
+def _described(
+    addresses: list[str], config: ClientConfig, machines: Iterable[type[Machine]] = ()
+) -> Cluster:
+    return Cluster(addresses, None, machines=machines, config=config)

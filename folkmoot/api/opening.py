@@ -1,0 +1,139 @@
+"""`folkmoot.open`: it decides which cluster is meant.
+
+Nothing given is one in this process and its memory, a path one durable node, `folkmoot://a,b,c` the
+servers there. All give the same `Cluster`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from folkmoot.api.cluster import Cluster
+from folkmoot.api.url import (
+    MEMORY,
+    URL_VARIABLE,
+    check_secure,
+    configured_url,
+    is_ambiguous,
+    is_suspicious_share,
+    place_of,
+)
+from folkmoot.core.config import ClientConfig
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.usage_hints import explained, warn
+from folkmoot.core.errors import UsageError
+from folkmoot.core.state.machine import Machine
+
+logger = loggers.general
+
+
+def open(
+    url: str | os.PathLike[str] | None = None,
+    *,
+    machines: Iterable[type[Machine]] = (),
+    config: ClientConfig | None = None,
+    name: str = "",
+    tls: str | os.PathLike[str] = "",
+    token: str = "",
+    require_url: bool = False,
+) -> Cluster:
+    """Create a cluster client. No I/O happens until you enter it with `async with`.
+
+    Args:
+        url: `folkmoot://host:port,host:port` connects to servers (default port 7400), and
+            `folkmoots://` requires TLS. `shared://./data` shares a directory with other processes
+            on this machine. `memory://` embeds an in-memory server. A directory, such
+            as `"./data"`, embeds a durable server; a bare name such as `"data"` logs a warning if
+            the directory is new. The default is `FOLKMOOT_URL`; if that is unset, an in-memory
+            server is used, with a `RuntimeWarning`.
+        machines: Custom state machines for an embedded or `shared://` server. Remote servers get
+            theirs from `Node(machines=...)` or `folkmoot server --machine`.
+        config: Client settings. By default they come from the `FOLKMOOT_CLIENT_*` variables.
+        name: The client name that others see in holder and waiter lists. The default contains the
+            host, program and process ID.
+        tls: The directory created by `folkmoot certs issue client NAME`. The default is
+            `FOLKMOOT_TLS_DIRECTORY`.
+        token: A `CLUSTER:SECRET` token to use instead of a client certificate; `tls` then needs
+            only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`.
+        require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
+
+    Returns:
+        The cluster, not yet started.
+
+    Raises:
+        UsageError: `url`, `machines` or `config` is invalid.
+        ConfigError: An environment variable is invalid, or the token is malformed or given without
+            `tls`.
+    """
+    if not isinstance(config, ClientConfig | None):
+        raise UsageError(f"config={config!r:.80}: write config=folkmoot.ClientConfig(...)")
+    classes: tuple[Any, ...] = (machines,) if isinstance(machines, type) else tuple(machines)
+    if not all(isinstance(machine, type) for machine in classes):
+        raise UsageError(f"machines={classes}: give their classes, machines=[MyMachine]")
+    if url is None:
+        url = configured_url(os.environ.get(URL_VARIABLE), URL_VARIABLE)
+    if url is None:
+        if require_url:
+            raise UsageError(
+                f"a cluster URL is required: pass one, or set {URL_VARIABLE}=folkmoot://HOST:PORT "
+                "(or shared://./data on one machine)"
+            )
+        _warn_of_memory()
+        url = MEMORY
+    if config is None:
+        config = _config_of_environment()
+    if name:
+        config = attrs.evolve(config, name=name)
+    if tls:
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, directory=os.fspath(tls)))
+    if token:
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
+    config.tls.check_token()
+    check_secure(url, config.tls.directory)
+    addresses, directory = place_of(url, f"open({url!r})")
+    if is_ambiguous(url):
+        logger.warning(
+            "open(%r) creates the directory %s for an embedded node. Write './%s' to silence this "
+            "warning, or 'folkmoot://%s' to connect to a host of that name.",
+            *(url, os.path.abspath(url), url, url),
+            extra={"folkmoot_event": "directory"},
+        )
+    if is_suspicious_share(url):
+        logger.warning(
+            "open(%r) creates a directory: everything after shared:// is a literal path. Use "
+            "folkmoot://HOST:PORT for a server, and config= for options.",
+            url,
+            extra={"folkmoot_event": "directory"},
+        )
+    return Cluster(addresses, directory, machines=classes, config=config)
+
+
+if not TYPE_CHECKING:
+    open = explained(open, {"open(timeout=)": "await cluster.wait_ready(timeout=5)"})
+
+
+def _config_of_environment() -> ClientConfig:
+    if not any(one.startswith("FOLKMOOT_") and one != URL_VARIABLE for one in os.environ):
+        return ClientConfig()
+    from folkmoot.settings.config_sources import (
+        client_from_environment,
+    )  # rarely needed, and not small
+
+    return client_from_environment(os.environ)
+
+
+@cache
+def _warn_of_memory() -> None:
+    """Say, once per process, that the program was not told where the cluster is."""
+    text = (
+        f"{URL_VARIABLE} is not set and open() has no URL, so this cluster is in memory and its "
+        f"locks exclude no other process. Use 'shared://./data' to share them between the "
+        f"processes of this machine, or pass {MEMORY!r} if a private cluster is intended"
+    )
+    logger.warning(text, extra={"folkmoot_event": "memory"})
+    warn(text, RuntimeWarning)  # the log level may hide the record

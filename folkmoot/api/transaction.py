@@ -1,0 +1,271 @@
+"""Transactions: commands to any resources that are all done, or none of them.
+
+The cluster's half is `core/state/transactions.py`. Here each operation is a proxy's ordinary
+method. It begins when the transaction ends, up to its command, and goes on with the answer:
+
+    1. `do` notes a method and a copy of its arguments
+    2. the body has ended: each method runs up to where it waits, and its command is collected
+    3. all commands leave in one frame, and their answers come
+    4. each method goes on, decodes its answer, and returns: that is its outcome's value
+
+Steps 2 to 4 repeat if a comparison failed only on its encoding
+(`primitives/values/comparisons.py`).
+"""
+
+from __future__ import annotations
+
+import copy
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping, MappingView
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
+
+from folkmoot.core.client.command_collector import Together
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
+from folkmoot.core.protocol.client_frames import REQUIRE
+from folkmoot.core.protocol.codec_record import CodecMismatch
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.primitives.base.guarded_grant import Grant, release_together
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.messaging.topic import Consumer, Delivery
+from folkmoot.primitives.values.comparisons import Comparisons
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import Client
+    from folkmoot.core.client.resource import Fence
+    from folkmoot.core.types import Duration
+
+P = ParamSpec("P")
+R = TypeVar("R")
+_OWNERS = (Proxy, Grant, ResourceHandle, Delivery, Consumer)
+"""Whose methods can be a part of a transaction."""
+_UNCHANGING = frozenset({type(None), bool, int, float, str, bytes})
+
+
+class Outcome(Generic[R]):
+    """The result of one operation in a transaction."""
+
+    __slots__ = ("_called", "_error", "_found")
+
+    def __init__(self, operation: Callable[..., object], args: tuple[object, ...]) -> None:
+        self._called = operation, args
+        self._found: tuple[R] | None = None
+        self._error: BaseException | None = None
+
+    @property
+    def value(self) -> R:
+        """The operation's return value.
+
+        Raises:
+            UsageError: The transaction has not been committed.
+            DecodeError: The operation returned a stored value that cannot be decoded.
+        """
+        if self._error is not None:
+            raise self._error
+        if self._found is None:
+            raise UsageError(f"{self!r} is not committed: read its value after the block succeeds")
+        return self._found[0]
+
+    def __repr__(self) -> str:
+        title = _title(*self._called)
+        return f"<{title}: {self._found[0]!r}>" if self._found else f"<{title}>"
+
+
+_Step = tuple[Outcome[Any], Callable[..., Any], tuple[object, ...], Mapping[str, object]]
+"""An operation that has not begun: its outcome, and what is to be called with what."""
+_Begun = list[tuple[Outcome[Any], Coroutine[Any, Any, Any]]]
+"""Operations that wait for the answers to their commands."""
+
+
+@types.coroutine
+def _finish(begun: _Begun) -> Generator[Any, None, None]:
+    """Let each go on with its answer. (`await` refuses a coroutine that has run for a while.)"""
+    for outcome, rest in begun:
+        try:
+            outcome._found = ((yield from rest.__await__()),)  # noqa: SLF001 - of this module
+        except FolkmootError as error:
+            outcome._error = error  # noqa: SLF001 - of this module
+
+
+class _Later(Waiter[Any]):
+    """Waits outside of any event loop, until somebody lets it go on, who has the answer by then."""
+
+    __slots__ = ()
+
+    @types.coroutine
+    def wait(self) -> Generator[Any, None, Any]:
+        yield
+        if self.done and self._error is None:
+            return self._value
+        return (yield from super().wait().__await__())
+
+
+@instead({"with": "async with cluster.transaction() as t:", "await": "t.do(counter.add, 1)"})
+class Transaction:
+    """An atomic group of writes: `async with cluster.transaction() as t`.
+
+    The operations are sent when the block ends, unless it raises.
+    """
+
+    def __init__(self, client: Client, timeout: Duration | None = None) -> None:
+        self._client = client
+        self._timeout = timeout
+        self._steps: list[_Step] = []
+        self._is_over = False
+
+    def do(
+        self,
+        operation: Callable[P, Coroutine[Any, Any, R]],
+        *args: P.args,
+        **options: P.kwargs,
+    ) -> Outcome[R]:
+        """Add an operation: write `t.do(counter.add, 1)`, not `t.do(counter.add(1))`.
+
+        Each operation sees the effects of earlier ones. Arguments are copied with
+        `copy.deepcopy()`; one that cannot be copied must stay unchanged until the block ends.
+
+        Args:
+            operation: A primitive's method that issues a single command.
+            *args: Its positional arguments.
+            **options: Its keyword arguments.
+
+        Returns:
+            An `Outcome` whose `value` is available after the commit.
+
+        Raises:
+            UsageError: The operation cannot be added, or the transaction is not open.
+        """
+        if type(operation) is partial:
+            return self.do(operation.func, *operation.args, *args, **(operation.keywords | options))
+        method: Any = operation
+        owner = getattr(method, "__self__", None)
+        # Of any other function only the first command would be a part of the transaction.
+        if not isinstance(owner, _OWNERS):
+            raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
+        if getattr(owner, "_client", self._client) is not self._client:
+            raise UsageError(f"do({operation!r}): this belongs to another cluster object")
+        if options and options.get("timeout") is not None:
+            raise UsageError(
+                "do(..., timeout=): set it on the transaction: cluster.transaction(timeout=...)"
+            )
+        if isinstance(owner, Grant) and operation == owner.release:
+            return self._add((Outcome(method, args), release_together, (owner,), {}))
+        given = tuple(map(_as_it_is_now, args))
+        how = {
+            name: one if name == "fence" else _as_it_is_now(one) for name, one in options.items()
+        }
+        return self._add((Outcome(method, given), operation, given, how))
+
+    def require(self, grant: Fence | Mapping[str, Fence]) -> None:
+        """Commit only if a grant is still held. Otherwise leaving the block raises `Fenced`.
+
+        Args:
+            grant: A lock grant, leadership term or queue task.
+        """
+        for one in grant.values() if isinstance(grant, Mapping) else [grant]:
+            kind: type = type(one)  # a named tuple is a description of a grant, not the grant
+            if not (kind is tuple or hasattr(one, "fence")):
+                raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
+            check = self._client.directory.command
+            self._add((Outcome(Transaction.require, (one,)), check, (REQUIRE,), {"fence": one}))
+
+    def _add(self, step: _Step) -> Outcome[Any]:
+        if self._is_over:
+            raise UsageError("this transaction has ended: create a new one")
+        self._steps.append(step)
+        return step[0]
+
+    async def __aenter__(self) -> Self:
+        if self._is_over or self._steps:
+            raise UsageError("this transaction was already entered: create a new one")
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._is_over = True
+        if error is None and self._steps:
+            await self._commit()
+
+    async def _commit(self) -> None:
+        """Send all, and wait. Raises what the operation raises that was refused."""
+        deadline, comparisons = Deadline(self._timeout), Comparisons()
+        calls, refused = await self._attempt(comparisons, self._timeout)
+        while refused is not None:
+            if getattr(calls[refused].error, "code", None) == CodecMismatch.code:
+                comparisons = Comparisons()  # the next attempt uses the recorded codec
+            elif not await comparisons.revise(calls, refused, deadline):
+                break
+            for outcome, *_ in self._steps:
+                outcome._found = outcome._error = None  # noqa: SLF001 - of this module
+            calls, refused = await self._attempt(comparisons, deadline.seconds())
+        if refused is not None:
+            outcome = self._steps[refused][0]
+            error = outcome._error or NotDone(f"{outcome!r} was refused")  # noqa: SLF001
+            error.add_note(f"raised by {outcome!r}; the transaction was not applied")
+            raise error
+        for call in calls:
+            if type(call.error) is ResourceBroken:
+                call.error.add_note("all that this transaction had changed before is broken, too")
+                raise call.error
+
+    async def _attempt(
+        self, comparisons: Comparisons, timeout: Duration | None
+    ) -> tuple[list[Call[Any]], int | None]:
+        """Send the operations once. Return their commands and the position of a rejected one."""
+        begun: _Begun = []
+        try:
+            with Together(self._client, _Later) as together, comparisons:
+                for outcome, operation, args, options in self._steps:
+                    comparisons.position = len(begun)
+                    rest = operation(*args, **options)
+                    if type(rest) is not types.CoroutineType:
+                        raise UsageError(
+                            f"{outcome!r} is not a write: call it outside the transaction"
+                        )
+                    begun.append((outcome, rest))
+                    try:
+                        rest.send(None)  # up to where it waits for the answer to its command
+                    except StopIteration:
+                        raise UsageError(
+                            f"{outcome!r} sends no command: call it outside the transaction"
+                        ) from None
+                    if len(together.calls) != len(begun):
+                        raise UsageError(
+                            f"{outcome!r} is not a single command: call it outside the transaction"
+                        )
+            refused = await together.refused(timeout)
+            await _finish(begun)  # also those that were not done: a grant is held again then
+        except BaseException:
+            for _, rest in begun:
+                rest.close()
+            raise
+        return together.calls, refused
+
+
+def _as_it_is_now(argument: Any) -> object:
+    """Return a copy: a method encodes its arguments only when the body has ended."""
+    if type(argument) in _UNCHANGING or isinstance(argument, _OWNERS):
+        return argument
+    if isinstance(argument, Iterator | MappingView):
+        return [*map(_as_it_is_now, cast("Iterator[object]", argument))]
+    try:
+        return copy.deepcopy(argument)
+    except Exception:  # noqa: BLE001 - it has a lock in it, say, which its codec leaves out
+        if isinstance(argument, Mapping):
+            return {key: _as_it_is_now(value) for key, value in argument.items()}
+        return argument
+
+
+def _title(operation: Callable[..., object], args: tuple[object, ...]) -> str:
+    owner = getattr(operation, "__self__", None)
+    name = getattr(operation, "__name__", repr(operation))
+    where = f"{owner!r}." if owner is not None else ""
+    return f"{where}{name}({', '.join(map(repr, args))[:80]})"

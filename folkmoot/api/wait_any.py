@@ -1,0 +1,177 @@
+"""Waiting for the first of several things: `Cluster.wait_any`.
+
+The cluster decides which is first (`core/protocol/choice.py`). Here each is waited for by its
+proxy's ordinary method, in a task of its own, and the others are withdrawn when one has come. So a
+lock that is not the first is never held, not even for a moment.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from inspect import signature
+from typing import TYPE_CHECKING, Any
+
+import anyio
+import attrs
+
+from folkmoot.core.errors import (
+    GrantLost,
+    LimitExceeded,
+    NotHeld,
+    OperationTimeout,
+    UsageError,
+    WouldBlock,
+)
+from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.guarded_grant import Grant
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.transport.backend import ON_BEHALF_OF, caller
+
+if TYPE_CHECKING:
+    from anyio.abc import TaskGroup
+
+    from folkmoot.core.client.client import Client
+
+Wait = Callable[..., Any]
+"""A method that waits, with all arguments but the timeout."""
+
+
+@attrs.frozen
+class _Way:
+    """How one of them is waited for."""
+
+    proxy: Proxy
+    wait: Wait
+    end: Callable[[Any], Awaitable[Any]] | None = None
+    """Makes the answer of what has come, if it was the first."""
+
+    @classmethod
+    def to(cls, what: Proxy | Wait, client: Client) -> _Way:
+        """Find it. Raises UsageError where nothing can be waited for so."""
+        function: Any = what.func if isinstance(what, partial) else what
+        proxy = what if isinstance(what, Proxy) else getattr(function, "__self__", None)
+        if not isinstance(proxy, Proxy):
+            raise UsageError(
+                f"wait_any({what!r}): pass primitives or their methods: wait_any(lock, latch.wait)"
+            )
+        if proxy._client is not client:  # noqa: SLF001 - of all proxies
+            raise UsageError(f"wait_any({what!r}): this belongs to another cluster object")
+        names, more = proxy._waits_by, proxy._ends_with  # noqa: SLF001 - of all proxies
+        name = next(iter(names), "") if isinstance(what, Proxy) else function.__name__
+        if name not in names:
+            known = (
+                ", ".join(f"{type(proxy).__name__}.{one}" for one in names) or "other primitives"
+            )
+            raise UsageError(f"wait_any({what!r}): only {known} can be waited for")
+        if isinstance(what, partial) and "timeout" in what.keywords:
+            raise UsageError(f"wait_any({what!r}): pass one timeout for all to wait_any")
+        wait: Wait = getattr(proxy, name) if isinstance(what, Proxy) else what
+        try:
+            signature(wait).bind(timeout=None)
+        except TypeError as error:
+            raise UsageError(
+                f"wait_any({what!r}): {error}: pass it with functools.partial"
+            ) from None
+        if name in more:
+            begin, end = more[name]
+            return cls(proxy, getattr(proxy, begin), getattr(proxy, end))
+        return cls(proxy, wait)
+
+
+def _check_apart(ways: Sequence[_Way]) -> None:
+    """Raise UsageError where one claim would stand behind another one of the same choice."""
+    claimed = [way.proxy for way in ways if hasattr(way.proxy, "_words")]
+    counts = Counter((type(proxy), proxy.name) for proxy in claimed)
+    for proxy in claimed:
+        if counts[type(proxy), proxy.name] > 1:
+            raise UsageError(f"wait_any(): {proxy!r} twice: one claim would wait for the other")
+
+
+@attrs.define
+class _Race:
+    """What has become of those that are waited for.
+
+    - At most one is `first`; what else comes is given back.
+    """
+
+    waits: Sequence[Wait]
+    timeout: Duration | None
+    tasks: TaskGroup = attrs.field(init=False)
+    first: tuple[int, Any] | None = None
+    error: Exception | None = None
+    left: int = 0
+    """How many have neither come nor run out of time."""
+
+    def begin(self, position: int = 0) -> None:
+        """Begin to wait for those from `position` on, in their order."""
+        if position < len(self.waits):
+            self.tasks.start_soon(self._wait, position)
+
+    async def _wait(self, position: int) -> None:
+        self.begin(position + 1)  # once this one has been asked for
+        try:
+            found = await self.waits[position](timeout=self.timeout)
+        except (OperationTimeout, WouldBlock):
+            self.left -= 1
+            if self.left:
+                return
+        except Exception as error:  # noqa: BLE001 - raised by who waits for all
+            self.error = self.error or error
+        else:
+            if self.first is not None:
+                await _put_back(found)
+                return
+            self.first = position, found
+        self.tasks.cancel_scope.cancel()
+
+
+async def wait_any(
+    client: Client, what: Sequence[Proxy | Wait], timeout: Duration | None
+) -> tuple[int, Any]:
+    """Wait for the first of them: return its position, and what its method has returned."""
+    ways = [_Way.to(one, client) for one in what]
+    if not ways:
+        raise UsageError("wait_any(): there is nothing to wait for")
+    _check_apart(ways)
+    if len(client.open_choices) >= CHOICES_MAX:
+        raise LimitExceeded(
+            f"wait_any(): {CHOICES_MAX} calls of this cluster object are waiting already, the "
+            "limit: let fewer tasks wait at a time, or open another one"
+        )
+    choice = next(number for number in client.numbers if number not in client.open_choices)
+    client.open_choices.add(choice)
+    who, chosen = ON_BEHALF_OF.set(caller()), CHOICE.set(choice << NUMBER_BITS)
+    race = _Race([way.wait for way in ways], timeout, left=len(ways))
+    try:
+        async with anyio.create_task_group() as race.tasks:
+            race.begin()
+    except BaseException:
+        if race.first is not None:
+            await _put_back(race.first[1])
+        raise
+    finally:
+        CHOICE.reset(chosen)
+        ON_BEHALF_OF.reset(who)
+        client.open_choices.remove(choice)
+        client.directory.undo(Directory.choice_over, choice)  # in order, after the withdrawals
+    if race.error is not None:
+        if race.first is not None:
+            await _put_back(race.first[1])
+        raise race.error
+    if race.first is not None:
+        position, found = race.first
+        end = ways[position].end
+        return position, found if end is None else await end(found)
+    raise OperationTimeout(f"wait_any(): none of {len(ways)} was ready within {timeout=}")
+
+
+async def _put_back(found: object) -> None:
+    """Give back what nobody gets."""
+    if isinstance(found, Grant):
+        with suppress(GrantLost, NotHeld):
+            await found.put_back()

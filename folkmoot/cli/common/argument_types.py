@@ -1,0 +1,150 @@
+"""Types of arguments on the command line: numbers, names, and other words for a command."""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import math
+import os
+from collections.abc import Callable, Collection
+from datetime import datetime
+from typing import Any
+
+import click
+
+from folkmoot.core.util.parsing import parse_duration, parse_size
+
+
+def _parse(parser: Callable[[str], object], value: object) -> Any:
+    try:
+        return parser(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise click.BadParameter(f"{value!r}: {error}.") from None
+
+
+class Number(click.FloatRange):
+    """A finite number of seconds within bounds, or a duration such as 5s."""
+
+    name = "number"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> float:
+        """Return the number, or fail."""
+        number: float = super().convert(_parse(parse_duration, value), param, ctx)
+        if not math.isfinite(number):
+            self.fail(f"{value!r} is not a valid {self.name}.", param, ctx)
+        return number
+
+
+class Whole(click.IntRange):
+    """A whole number within bounds."""
+
+    name = "whole number"
+
+
+class Size(Whole):
+    """A whole number within bounds, or a size such as 1GB."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the amount, or fail."""
+        return int(super().convert(_parse(parse_size, value), param, ctx))
+
+
+class Days(Whole):
+    """A whole number of days within bounds, or a duration such as 30d."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Return the days, or fail."""
+        if isinstance(value, str) and value.strip()[-1:].isalpha():
+            with contextlib.suppress(ValueError):
+                days = parse_duration(value) / 86_400
+                if not days.is_integer():
+                    self.fail(f"{value!r} is not a whole number of days.", param, ctx)
+                value = int(days)
+        return int(super().convert(value, param, ctx))
+
+
+class Name(click.types.StringParamType):
+    """A name of the user's own. All of them are text: a shell may hand over any bytes."""
+
+    def convert(
+        self, value: object, param: click.Parameter | None, ctx: click.Context | None
+    ) -> str:
+        """Return the name, or fail."""
+        try:
+            return bytes_of(super().convert(value, param, ctx)).decode()
+        except UnicodeDecodeError:
+            self.fail(f"{value!r} is not valid UTF-8, which names and keys must be.", param, ctx)
+
+
+def moment(
+    context: click.Context, parameter: click.Parameter, value: str | None
+) -> int | datetime | None:
+    """Read the index of an entry, or a time; without a zone it is this machine's."""
+    if value is None or value.isdecimal():
+        return None if value is None else int(value)
+    try:
+        return datetime.fromisoformat(value).astimezone()
+    except (ValueError, OverflowError):
+        raise click.BadParameter(
+            f"{value!r} is not a log index or a time such as 2026-12-24T03:00:11.",
+            context,
+            parameter,
+        ) from None
+
+
+def bytes_of(word: str) -> bytes:
+    """What was typed, as UTF-8; as it came, where Python could not read it as text."""
+    try:
+        return word.encode()
+    except UnicodeEncodeError:  # it stands for bytes that the locale does not know
+        return os.fsencode(word)
+
+
+class Key(Name):
+    """A key, without which `items` may have been meant."""
+
+    def get_missing_message(self, param: click.Parameter, ctx: click.Context | None = None) -> str:
+        """Say how to print all of them."""
+        return "`folkmoot items MAP` prints all of them."
+
+
+_ALIKE = (
+    "set put store write insert update",
+    "del delete remove rm unset erase drop",
+    "get read show cat fetch print",
+    "items dump entries getall hgetall",
+    "ls list dir resources maps locks",
+    "inspect describe info show",
+    "status health members nodes ping",
+    "watch follow tail",
+    "pub publish send emit",
+    "sub subscribe receive listen consume",
+    "counter incr increment decr decrement inc add",
+    "lock mutex acquire",
+    "cron schedule",
+    "elect election lead campaign",
+    "transfer move handover",
+    "up start run launch",
+    "server serve node daemon",
+    "save create export backup",
+    "snapshot restore",
+    "restore load import",
+    "snapshot backup",
+    "validate check verify test",
+)
+"""Words that others have for our commands."""
+
+
+def command_meant(word: str, commands: Collection[str]) -> str:
+    """Return the one of these commands that an unknown word may stand for, or ""."""
+    for words in map(str.split, _ALIKE):
+        if word.lower() in words and (known := [one for one in words if one in commands]):
+            return known[0]
+    return next(iter(difflib.get_close_matches(word, commands, n=1)), "")
+
+
+NAME = Name()
+KEY = Key()
+SECONDS = Number(min=0, min_open=True)

@@ -1,0 +1,84 @@
+"""From the common options to an open cluster, for the commands that need a session."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import TYPE_CHECKING
+
+from folkmoot.api.url import addresses_of, shared_path
+from folkmoot.cli.common.exits import NoSession
+from folkmoot.core.errors import OperationTimeout
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.options import Options
+    from folkmoot.core.config import ClientConfig
+
+
+class Warnings(logging.Handler):
+    """Tells what the client warns of, as that no server can be reached, like the command's own."""
+
+    def __init__(self, options: Options) -> None:
+        super().__init__(logging.WARNING)
+        self._options = options
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Tell it; with --json it is silent, and the error at the end says the same."""
+        self._options.notice(record.getMessage())
+
+
+@contextmanager
+def telling_warnings(options: Options) -> Iterator[None]:
+    """Tell what the package logs while the block runs."""
+    log, handler = logging.getLogger("folkmoot"), Warnings(options)
+    log.addHandler(handler)
+    try:
+        yield
+    finally:
+        log.removeHandler(handler)
+
+
+@asynccontextmanager
+async def connected(
+    options: Options, client: ClientConfig | None = None, within_s: float | None = None
+) -> AsyncIterator[Cluster]:
+    """Open the cluster that --url names, and wait until it has given us a session.
+
+    Raises NoSession naming the addresses when there is none within --timeout, or `within_s` if that
+    is less.
+    """
+    import folkmoot
+
+    if options.past is not None:
+        yield options.past
+        return
+    addresses_of(options.url)  # or a mistyped url would be taken as the path of an embedded node
+    if (root := shared_path(options.url)) is not None:
+        from folkmoot.cli.common import shared_directory
+
+        if not shared_directory.command_adds_data():
+            shared_directory.check_exists(root)
+    config = client or options.load().client
+    with telling_warnings(options):
+        async with folkmoot.open(options.url, config=config) as cluster:
+            try:
+                limits = [one for one in (options.timeout, within_s) if one is not None]
+                await cluster.wait_ready(timeout=min(limits, default=None))
+            except OperationTimeout as error:
+                raise NoSession(str(error)) from None
+            yield cluster
+
+
+def with_cluster(
+    options: Options, use: Callable[[Cluster], Awaitable[int]], *, is_stream: bool = False
+) -> int:
+    """Run `use` with the cluster that --url names; return its exit code."""
+    from folkmoot.cli.common import running
+
+    async def main(signals: running.Signals) -> int:
+        async with connected(options) as cluster:
+            return await use(cluster)
+
+    return running.run(main, is_stream=is_stream)

@@ -1,0 +1,96 @@
+"""Arguments and options that the data commands share."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME, SECONDS, bytes_of
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import VERBATIM, Options
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.contents.adapter_base import Adapter
+
+KINDS = (
+    *("map", "sorted_map", "counter_map", "multi_map", "set", "list", "tree"),
+    *("value", "counter", "id_generator"),
+)
+"""The keys of `ADAPTERS`, repeated so that --help imports no primitive."""
+
+
+def _unix_time(
+    context: click.Context, parameter: click.Parameter, text: str | None
+) -> float | None:
+    if text is None:
+        return None
+    with suppress(ValueError):
+        return float(text)
+    with suppress(ValueError, OverflowError):
+        return datetime.fromisoformat(text).timestamp()
+    raise click.BadParameter(f"{text!r} is not a Unix time or a time such as 2030-01-31T12:00Z.")
+
+
+name_argument = click.argument("map_name", metavar="NAME", type=NAME)
+raw_option = click.option("--raw", is_flag=True, help="Use the stored bytes, without a codec.")
+type_option = click.option(
+    "--type",
+    "type_",
+    type=click.Choice(["text", "int", "json", "bytes"]),
+    help="Value type.  [default: the type of existing values, or text]",
+)
+codec_option = click.option(
+    "--codec",
+    type=click.Choice(["msgpack", "json", "bytes"]),
+    help="The application's `codec=`.  [default: the recorded codec]",
+)
+kind_option = click.option(
+    "--kind",
+    type=click.Choice(KINDS),
+    metavar="KIND",
+    help=f"Resource type, if NAME does not exist yet: {', '.join(KINDS)}.",
+)
+prefix_option = click.option(
+    "--prefix", default="", type=NAME, metavar="TEXT", help="Only keys with this prefix."
+)
+ttl_option = click.option(
+    "--ttl", type=SECONDS, metavar="SECONDS", help="Expire the entry after this many seconds."
+)
+expires_option = click.option(
+    "--expires-at",
+    callback=_unix_time,
+    metavar="TIME",
+    help="Expire the entry at this Unix or ISO 8601 time, which is local unless it has a zone.",
+)
+
+
+def value_of(word: str) -> bytes:
+    """Return VALUE, or standard input for a "-" that does not follow `--`."""
+    is_verbatim = click.get_current_context().meta.get(VERBATIM)
+    return sys.stdin.buffer.read() if word == "-" and not is_verbatim else bytes_of(word)
+
+
+def with_adapter(
+    options: Options,
+    name: str,
+    kind: str | None,
+    use: Callable[[Adapter], Awaitable[None]],
+    *,
+    default: str | None = "map",
+    is_stream: bool = False,
+) -> int:
+    """Run `use` with the adapter for a resource, and return the exit code."""
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.contents.adapters import open_adapter
+
+    async def main(cluster: Cluster) -> int:
+        await use(await open_adapter(cluster, name, kind, options.timeout, default))
+        return ExitCode.OK
+
+    return with_cluster(options, main, is_stream=is_stream)

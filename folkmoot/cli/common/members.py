@@ -1,0 +1,125 @@
+"""Ask the members of a cluster how they are, each for itself, and put their answers together.
+
+No session is opened, no leader is needed and a member that is down is part of the answer: this is
+for looking at clusters that may be in trouble.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import anyio
+
+from folkmoot.api.url import shared_path
+from folkmoot.cli.common.server_questions import ANYONE, Expected, conversation
+from folkmoot.core.errors import (
+    ConfigError,
+    ConnectionLost,
+    FolkmootError,
+    OtherCluster,
+    PermissionDenied,
+    StorageError,
+)
+from folkmoot.views.members import ClusterView, MemberView, merge, newness
+
+
+async def ask(
+    address: str, operation: str, *arguments: object, timeout_s: float, who: Expected = ANYONE
+) -> Any:
+    """Ask the one server at `address`, if it is `who` is expected; return its answer.
+
+    Raises ConnectionLost naming the address, RemoteProtocolError for what is no folkmoot server,
+    and what the server itself answered with.
+    """
+    try:
+        with anyio.fail_after(timeout_s):
+            async with conversation(address, timeout_s=timeout_s, who=who) as talk:
+                return await talk.ask(operation, *arguments)
+    except TimeoutError:
+        raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+
+
+async def ask_member(
+    member: MemberView, operation: str, *arguments: object, timeout_s: float, or_any: bool = False
+) -> Any:
+    """Ask a member that `look` has found, and no other server in its place.
+
+    `or_any`: another member of its cluster will do, should a load balancer lead there.
+    """
+    address = member.address_from_here
+    who = Expected(member.cluster_id, 0 if or_any else member.node_id)
+    return await ask(address, operation, *arguments, timeout_s=timeout_s, who=who)
+
+
+async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
+    """Ask all members. The best-informed one says who they are.
+
+    Raises ConnectionLost naming every address when none answers.
+    """
+    answers = await _ask_all(addresses, timeout_s)
+    known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
+    if not known:
+        for answer in answers.values():
+            if isinstance(answer, ConfigError | PermissionDenied | StorageError):  # permanent
+                raise answer
+        raise ConnectionLost("no server answers: " + "; ".join(str(e) for e in answers.values()))
+    _check_one_cluster(answers)
+    newest = max(known, key=_authority)
+    while others := {str(member["client_address"]) for member in newest["members"]} - {*answers}:
+        answers |= await _ask_all(sorted(others), timeout_s)
+        known = [answer for answer in answers.values() if isinstance(answer, Mapping)]
+        newest = max([one for one in known if not _is_foreign(one, newest)], key=_authority)
+    ours = [(address, one) for address, one in answers.items() if not _is_foreign(one, newest)]
+    return merge(newest["members"], ours)
+
+
+def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, Any]) -> bool:
+    """Say whether another cluster has answered, as it may at the address of a dead member."""
+    return isinstance(answer, Mapping) and answer["cluster_id"] != ours["cluster_id"]
+
+
+def _authority(status: Mapping[str, Any]) -> tuple[bool, int, bool, int]:
+    """Rank a term's leader above its followers: the rest of the view is the leader's, too. Last
+    comes a server whose cluster has not begun.
+    """
+    term, commit_index = newness(status)
+    return bool(status["cluster_id"]), term, status["role"] == "leader", commit_index
+
+
+def _check_one_cluster(answers: Mapping[str, Mapping[str, Any] | FolkmootError]) -> None:
+    """Raise OtherCluster where the addresses that were given lead to two."""
+    found = {
+        str(status["cluster_id"]): address
+        for address, status in answers.items()
+        if isinstance(status, Mapping) and status["cluster_id"]
+    }
+    if len(found) > 1:
+        where = " and ".join(f"{address} to {one}" for one, address in found.items())
+        raise OtherCluster(f"these addresses lead to two clusters, {where}: correct the list")
+
+
+async def _status(address: str, timeout_s: float) -> Any:
+    if (root := shared_path(address)) is None:
+        return await ask(address, "status", timeout_s=timeout_s)
+    from folkmoot.cli.common import shared_directory
+
+    await shared_directory.keep_serving(root)
+    return shared_directory.with_address(await ask(address, "status", timeout_s=timeout_s), address)
+
+
+async def _ask_all(
+    addresses: Sequence[str], timeout_s: float
+) -> dict[str, Mapping[str, Any] | FolkmootError]:
+    answers: dict[str, Mapping[str, Any] | FolkmootError] = {}
+
+    async def one(address: str) -> None:
+        try:
+            answers[address] = await _status(address, timeout_s)
+        except FolkmootError as error:
+            answers[address] = error
+
+    async with anyio.create_task_group() as group:
+        for address in addresses:
+            group.start_soon(one, address)
+    return answers

@@ -1,0 +1,317 @@
+"""The options that every command takes, before or after its name, and what they mean together."""
+
+from __future__ import annotations
+
+import io
+import os
+import sys
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import SECONDS, command_meant
+from folkmoot.cli.common.invocation import typed
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.output import Output
+    from folkmoot.core.errors import Applied
+    from folkmoot.settings.config_sources import Given, Loaded
+
+URL_VARIABLE = "FOLKMOOT_URL"
+DEFAULT_URL = "folkmoot://127.0.0.1:7400"
+DEFAULT_TIMEOUT_S = 10.0
+VERBATIM = "folkmoot.verbatim"
+"""In the `meta` of a DataCommand's context: whether its last argument stands behind `--`."""
+
+
+class Options:
+    """The common options of one run. Click makes it before the command and hands it over."""
+
+    def __init__(self) -> None:
+        self._url: str | None = None
+        self.json = False
+        self.timeout = DEFAULT_TIMEOUT_S
+        """Seconds to wait for the cluster to be reached, and for an answer."""
+        self.config: str | None = None
+        self.debug = False
+        self.tls_directory: str | None = None
+        """Stands in the place of FOLKMOOT_TLS_DIRECTORY; empty: as if that were not set."""
+        self.past: Cluster | None = None
+        """What is asked in the place of a cluster (`folkmoot log replay`)."""
+        self.applied: Applied = "no"
+        """What the command has changed so far: "maybe" is a part. It says so after each write, for
+        whatever fails later, be it only the output, must not be told as if nothing had happened."""
+        self._output: Output | None = None
+
+    @property
+    def url(self) -> str:
+        """The cluster: --url or FOLKMOOT_URL, else the members that the configuration lists.
+
+        Raises ConfigError for a configuration that is wrong.
+        """
+        from folkmoot.api.url import SECURE_SCHEME, check_secure, with_scheme
+
+        if self._url is None and os.environ.get(URL_VARIABLE) == "":
+            self._url = ""  # click passes it over; but a cluster was to be named, and not just any
+        if self._url is None:
+            members = self.load().node.members
+            listed = ",".join(member.client_address for member in members)
+            self._url = f"folkmoot://{listed}" if members else DEFAULT_URL
+        if self._url.startswith(SECURE_SCHEME):  # also for commands that open no session
+            check_secure(self._url, self.load().client.tls.directory)
+        return with_scheme(self._url)
+
+    @url.setter
+    def url(self, url: str) -> None:
+        self._url = url
+
+    @property
+    def has_url(self) -> bool:
+        """Whether a URL was given, or `url` has already chosen a default."""
+        return self._url is not None
+
+    @property
+    def out(self) -> Output:
+        """Where results go."""
+        if self._output is None:
+            from folkmoot.cli.common.output import Output
+
+            self._output = Output(as_json=self.json)
+        return self._output
+
+    def notice(self, text: str) -> None:
+        """Tell something that is no result and no error, on standard error; with --json nothing."""
+        if not self.json:
+            sys.stderr.write(f"folkmoot: {typed(text)}\n")
+
+    def load(self, flags: Mapping[str, Given] | None = None) -> Loaded:
+        """Read the file of --config (if any) and the environment, and put `flags` above them.
+
+        Relative directories in a file are relative to that file. Raises ConfigError.
+        """
+        from folkmoot.core.errors import ConfigError
+        from folkmoot.settings import config_sources
+
+        document: dict[str, Given] = {}
+        if self.config is not None:
+            try:
+                with open(self.config, "rb") as file:
+                    data = file.read()
+                is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # from PowerShell's `>`
+                text = io.TextIOWrapper(io.BytesIO(data), "utf-16" if is_utf16 else "utf-8").read()
+                document = config_sources.from_document(text, self.config)
+            except OSError as error:
+                raise ConfigError(f"{self.config}: {error.strerror}") from None
+            except UnicodeDecodeError as error:
+                raise ConfigError(f"{self.config}: {error}; save the file as UTF-8") from None
+            for name in ("data_dir", "storage.keyring", "tls.directory", "audit.directory"):
+                if (kept := document.get(name)) and kept.value:
+                    path = os.path.join(os.path.dirname(os.path.abspath(self.config)), kept.value)
+                    document[name] = config_sources.Given(path, kept.origin)
+        environment = config_sources.from_environment(os.environ)
+        if self.tls_directory is not None:
+            environment.pop("tls.directory", None)
+        tls = config_sources.from_flags({"tls.directory": self.tls_directory or None})
+        return config_sources.build(document, environment | tls, flags or {})
+
+
+def _keep(context: click.Context, parameter: click.Parameter, value: object) -> None:
+    if value is not None and parameter.name is not None:
+        setattr(context.ensure_object(Options), parameter.name, value)
+
+
+def common_options(*, environment: bool) -> list[click.Option]:
+    """The options, anew. `environment` is for the outermost: inside, only what is typed counts."""
+
+    def option(*names: str, env: str | None = None, **more: Any) -> click.Option:
+        return click.Option(
+            names,
+            callback=_keep,
+            expose_value=False,
+            envvar=env if environment else None,
+            default=None,
+            **more,
+        )
+
+    return [
+        option(
+            "--url",
+            metavar="URL",
+            env=URL_VARIABLE,
+            help="Cluster URL.  [default: FOLKMOOT_URL, then the members in --config, then "
+            f"{DEFAULT_URL}]",
+        ),
+        option(
+            "--json",
+            is_flag=True,
+            is_eager=True,  # --version is read when it is met
+            help="Print JSON. Streams print one document per line.",
+        ),
+        option(
+            "--timeout",
+            type=SECONDS,
+            metavar="SECONDS",
+            help=f"Maximum time to wait for the cluster.  [default {DEFAULT_TIMEOUT_S:g}]",
+        ),
+        option(
+            "--config",
+            metavar="FILE",
+            env="FOLKMOOT_CONFIG",
+            type=click.Path(dir_okay=False),
+            help="Read settings from this TOML file.  [FOLKMOOT_CONFIG]",
+        ),
+        option("--debug", is_flag=True, help="Show the traceback of an error."),
+    ]
+
+
+class CliCommand(click.Command):
+    """A command that takes the common options too, shown apart from its own.
+
+    One of its own may have the name of a common one: then it stands for something nearer.
+    """
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        own = {name for parameter in self.params for name in parameter.opts}
+        self.common = [
+            option for option in common_options(environment=False) if not own & {*option.opts}
+        ]
+        self.params.extend(self.common)
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the command's own options, then the common ones."""
+        write_options(self, self.common, ctx, formatter)
+
+    def takes_value(self, ctx: click.Context) -> dict[str, bool]:
+        """Each option, and whether a value follows it."""
+        return {
+            name: not one.is_flag
+            for one in self.get_params(ctx)
+            if isinstance(one, click.Option)
+            for name in one.opts
+        }
+
+
+class DataCommand(CliCommand):
+    """A command whose arguments are names and values of the user's own, which may begin with a
+    minus: `set offsets berlin -5`.
+
+    A word that begins so and is no option of ours is an argument, as long as one is missing or it
+    is a number. One too many is an option mistyped, and is refused as such.
+    """
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Sort the words into options and arguments, then let click read them."""
+        options, arguments, lacks_value = self._sort(ctx, args)
+        needed = sum(isinstance(one, click.Argument) and one.required for one in self.params)
+        is_surplus = len(arguments) > needed and any(map(_looks_like_option, arguments))
+        if lacks_value or is_surplus:
+            return super().parse_args(ctx, args)  # click says what is wrong with which option
+        taken = sum(isinstance(one, click.Argument) for one in self.params)
+        if arguments[taken:] and not ctx.resilient_parsing:
+            surplus = f"unexpected extra argument {arguments[taken]!r}"
+            ctx.fail(f"{surplus} (a value with spaces needs quotes)")
+        return super().parse_args(ctx, [*options, "--", *arguments])
+
+    def _sort(self, ctx: click.Context, args: list[str]) -> tuple[list[str], list[str], bool]:
+        takes_value = self.takes_value(ctx)
+        options: list[str] = []
+        arguments: list[str] = []
+        words = iter(args)
+        for word in words:
+            name, has_value, _ = word.partition("=")
+            if word == "--":
+                verbatim = list(words)
+                ctx.meta[VERBATIM] = bool(verbatim)
+                arguments += verbatim
+            elif name not in takes_value:
+                arguments.append(word)
+            else:
+                options.append(word)
+                if takes_value[name] and not has_value:
+                    value = next(words, None)
+                    if value is None:
+                        return options, arguments, True
+                    options.append(value)
+        return options, arguments, False
+
+
+class GuardCommand(CliCommand):
+    """A command with a NAME, and a command line to run: `lock nightly ls -la`.
+
+    That begins with the first word behind NAME that is no option of ours, and has its own options
+    from there on, also those that we have, too. A `--` before it says the same.
+    """
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Put the `--` where it was left out, then let click read the words."""
+        takes_value = self.takes_value(ctx)
+        words, has_name = iter(enumerate(args)), False
+        for position, word in words:
+            option, has_value, _ = word.partition("=")
+            if option in takes_value:
+                if takes_value[option] and not has_value:
+                    next(words, None)
+            elif takes_value.get(word[:2]):
+                continue  # a short one with its value: -n3
+            elif word.startswith("-") and word != "-":
+                break  # it is there, or click says what is wrong
+            elif has_name:
+                args = [*args[:position], "--", *args[position:]]
+                break
+            else:
+                has_name = True
+        return super().parse_args(ctx, args)
+
+
+def _looks_like_option(word: str) -> bool:
+    return word.startswith("-") and not word[1:2].isdigit() and word != "-"
+
+
+class CliGroup(click.Group):
+    """A group of a few commands that belong together, such as `leader show` and `leader
+    transfer`."""
+
+    command_class = CliCommand
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the words up to the command's name; without any, the help is the answer."""
+        if not args and not ctx.resilient_parsing:
+            raise NoCommand(f"{ctx.command_path} needs a command", ctx)
+        return super().parse_args(ctx, args)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that is meant, or say which one may have been. `help` is --help."""
+        commands = self.list_commands(ctx)
+        if args[:1] == ["help"]:
+            args = ctx.args = [*args[1:], "--help"]  # older click versions reparse ctx.args
+        is_known = not args or args[0] in commands or args[0].startswith("-")
+        if not is_known and not ctx.resilient_parsing:
+            near = command_meant(args[0], commands)
+            meant = f" Did you mean {near!r}?" if near else ""
+            ctx.fail(f"There is no command {args[0]!r}.{meant}")
+        return super().resolve_command(ctx, args)
+
+
+class NoCommand(click.UsageError):
+    """Only a group's name was typed."""
+
+
+def write_options(
+    command: click.Command,
+    common: list[click.Option],
+    ctx: click.Context,
+    formatter: click.HelpFormatter,
+) -> None:
+    """Write two lists of options: what this command alone takes, and what all take."""
+    options = [one for one in command.get_params(ctx) if isinstance(one, click.Option)]
+    own = [option for option in options if option not in common]
+    for heading, parameters in (("Options", own), ("Common options", common)):
+        records = [record for parameter in parameters if (record := parameter.get_help_record(ctx))]
+        if records:
+            with formatter.section(heading):
+                formatter.write_dl(records)

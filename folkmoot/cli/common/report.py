@@ -1,0 +1,120 @@
+"""The report of a command that failed: a sentence and a hint, or with --json one JSON object.
+
+All errors of the command line are printed here and nowhere else, on standard error. A command
+raises; it prints no error of its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, TextIO
+
+import click
+
+from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.options import NoCommand
+
+if TYPE_CHECKING:
+    from folkmoot.cli.common.exits import Failure
+    from folkmoot.core.errors import Applied
+
+CLOSED_PIPE = 141  # 128 + SIGPIPE, which Windows lacks
+"""The exit code of a command whose reader has gone, as that of any other program."""
+
+
+def wants_json(words: Sequence[str]) -> bool:
+    """Whether --json is on the command line: it may be wrong in a way that keeps it from being
+    parsed, and is told in JSON all the same."""
+    return "--json" in (words[: words.index("--")] if "--" in words else words)
+
+
+def open_missing_streams() -> None:
+    """Give a process that was started without standard streams (`>&-`) silent ones.
+
+    Python has None in their place, and the next file that is opened would become "standard output".
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open as long as we run
+
+
+def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied = "no") -> int:
+    """Print what went wrong; return the exit code. `applied`: see `Options.applied`."""
+    from folkmoot.cli.common import exits
+
+    found = list(exits.leaves(error))
+    if any(isinstance(one, BrokenPipeError) for one in found):
+        # The reader of our output has gone, as in `folkmoot ls | head`: nothing to complain about.
+        code = CLOSED_PIPE
+    elif stops := [one for one in found if isinstance(one, KeyboardInterrupt | click.Abort)]:
+        code = 128 + (stops[0].args or (signal.SIGINT,))[0]
+    else:
+        failure = _misuse(error) or exits.failure_of(error)
+        traceback = _traceback(error) if debug or failure is None else ""
+        failure = exits.after_change(failure or _bug(error), applied)
+        with contextlib.suppress(OSError):  # there is no terminal left to tell
+            if isinstance(error, NoCommand) and error.ctx is not None and not as_json:
+                print(error.ctx.get_help(), file=sys.stderr)
+            else:
+                _tell(failure, traceback, as_json=as_json)
+        code = failure.exit_code
+    let_go(sys.stdout)
+    let_go(sys.stderr)
+    return code
+
+
+def let_go(stream: TextIO) -> None:
+    """Write what is left; give up what cannot be written, or Python tries again as it ends."""
+    try:
+        stream.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
+    failure = failure._replace(hint=typed(failure.hint), message=typed(failure.message))
+    from folkmoot.cli.common.output import to_json
+    from folkmoot.core.diagnostics.printable import printable
+
+    if as_json:
+        more = {"traceback": traceback} if traceback else {}
+        print(to_json({"error": {**failure._asdict(), **more}}), file=sys.stderr)
+        return
+    message = printable(failure.message, keep="\n\\")  # it may quote what others wrote
+    print(f"{traceback}folkmoot: {message}", file=sys.stderr)
+    if failure.hint:
+        print(f"  {failure.hint}", file=sys.stderr)
+
+
+def _misuse(error: BaseException) -> Failure | None:
+    """What click says of a command line that it cannot read."""
+    from folkmoot.cli.common.exits import ExitCode, Failure
+
+    if not isinstance(error, click.ClickException):
+        return None
+    hint = ""
+    if isinstance(error, click.UsageError) and error.ctx is not None:
+        usage = " ".join(error.ctx.get_usage().split())
+        hint = f"{usage}   (see `{error.ctx.command_path} --help`)"
+    message = error.format_message()
+    if isinstance(error, click.MissingParameter):
+        message = " ".join(message.split())  # click has a line for each choice
+    return Failure(ExitCode.USAGE, "usage", message, hint, "no")
+
+
+def _bug(error: BaseException) -> Failure:
+    from folkmoot.cli.common.exits import ExitCode, Failure
+
+    message = f"this is a bug: {type(error).__name__}: {error}"
+    hint = "please report it with its traceback"
+    return Failure(ExitCode.INTERNAL, "internal", message, hint, "maybe")
+
+
+def _traceback(error: BaseException) -> str:
+    import traceback
+
+    return "".join(traceback.format_exception(error))

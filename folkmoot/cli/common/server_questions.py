@@ -1,0 +1,189 @@
+"""Several questions to one server, on one connection and without a session."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import cache
+from typing import Any, NamedTuple
+
+import anyio
+import click
+from anyio.abc import ByteStream
+
+from folkmoot.api.url import shared_path
+from folkmoot.cli.common.options import Options
+from folkmoot.core.config import TlsConfig
+from folkmoot.core.errors import ConnectionLost, RemoteProtocolError, from_wire
+from folkmoot.core.protocol.client_frames import DIRECTORY, FrameType, decode, encode, hello_frame
+from folkmoot.settings.config_sources import client_from_environment
+from folkmoot.transport.address import cause_of, parse_address
+from folkmoot.transport.credentials import Credentials, credentials_in
+from folkmoot.transport.frame import FrameReader
+from folkmoot.transport.secure_stream import SecureStream
+from folkmoot.transport.tls import Tls
+from folkmoot.transport.tls_hint import with_tls_hint
+
+_FRAME_BYTES_MAX = 16 << 20
+_NAME = "folkmoot command line"
+
+
+class Expected(NamedTuple):
+    """Who is to be at an address, which may lead elsewhere: to another cluster, or a balancer."""
+
+    cluster_id: str = ""
+    """In hex; empty: any."""
+    node_id: int = 0
+    """0: any."""
+
+
+ANYONE = Expected()
+
+
+class Conversation:
+    """Questions and their answers, in the order of the questions.
+
+    Each method raises ConnectionLost naming the address, RemoteProtocolError for what is no
+    folkmoot server, and what the server itself answered with.
+    """
+
+    def __init__(self, address: str, stream: ByteStream, timeout_s: float) -> None:
+        self.address = address
+        self._stream = stream
+        self._has_reply = False
+        self._timeout_s = timeout_s
+        self._reader = FrameReader(_FRAME_BYTES_MAX)
+        self._answers: deque[tuple[int, bytes]] = deque()
+        self._passed_over = {FrameType.WELCOME, FrameType.LEADER, FrameType.MEMBERS}
+
+    async def ask(self, operation: str, *arguments: object) -> Any:
+        """Ask one question; return its answer. None may be waiting."""
+        await self.send(operation, *arguments)
+        return await self.answer()
+
+    async def send(self, operation: str, *arguments: object) -> None:
+        """Ask, and let the answer come later."""
+        await self._send(encode(FrameType.ADMIN, 1, operation, list(arguments)))
+
+    async def answer(self, timeout_s: float | None = None) -> object:
+        """Return the next answer."""
+        _, code, result = await self._next(FrameType.ADMIN_RESULT, timeout_s or self._timeout_s)
+        if code is not None:
+            raise from_wire(code, str(result))
+        return result
+
+    async def index_now(self) -> int:
+        """Return an index at or above everything that was acknowledged before this call.
+
+        It is a linearizable read, so it waits for a leader (§6.4).
+        """
+        operation = [DIRECTORY, "count", []]
+        await self._send(encode(FrameType.READ, 1, "linearizable", 0, 0, [operation]))
+        _, index, _, _ = await self._next(FrameType.READ_RESULTS, self._timeout_s)
+        return int(index)
+
+    async def greet(self, who: Expected) -> None:
+        """Say who we are. Where a certain member is expected, wait until it has said who it is."""
+        await self._send(hello_frame(bytes.fromhex(who.cluster_id), _NAME, _tls().token))
+        if who.node_id:
+            self._passed_over.remove(FrameType.WELCOME)
+            _, _, node_id, *_ = await self._next(FrameType.WELCOME, self._timeout_s)
+            if node_id != who.node_id:
+                raise ConnectionLost(
+                    f"{self.address} reached member {node_id}, not {who.node_id}: put that "
+                    "member's direct address in --url"
+                )
+
+    async def _send(self, data: bytes) -> None:
+        try:
+            with anyio.fail_after(self._timeout_s):
+                await self._stream.send(data)
+        except TimeoutError:
+            raise self._silent(self._timeout_s) from None
+        except (OSError, anyio.BrokenResourceError) as error:
+            raise self._lost(cause_of(error)) from None
+
+    async def _next(self, wanted: FrameType, timeout_s: float) -> list[Any]:
+        try:
+            with anyio.fail_after(timeout_s):
+                while not self._answers:
+                    self._take(await self._stream.receive())
+        except TimeoutError:
+            raise self._silent(timeout_s) from None
+        except anyio.EndOfStream:
+            raise self._lost("closed by the other side") from None
+        except (OSError, anyio.BrokenResourceError) as error:
+            raise self._lost(cause_of(error)) from None
+        frame_type, body = self._answers.popleft()
+        if frame_type != wanted:
+            raise RemoteProtocolError(f"{self.address} sent a frame of type {frame_type}")
+        return decode(frame_type, body)
+
+    def _take(self, data: bytes) -> None:
+        for frame_type, _, body in self._reader.feed(data):
+            self._has_reply = True
+            if frame_type == FrameType.REFUSED:
+                code, message = decode(frame_type, body)
+                raise from_wire(code, f"{self.address}: {message}")
+            if frame_type not in self._passed_over:
+                self._answers.append((frame_type, body))
+
+    def _lost(self, reason: str) -> ConnectionLost:
+        is_plaintext = not (isinstance(self._stream, SecureStream) or shared_path(self.address))
+        reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
+        return ConnectionLost(f"{self.address}: {reason}")
+
+    def _silent(self, timeout_s: float) -> ConnectionLost:
+        return ConnectionLost(f"{self.address} did not answer within {timeout_s:g} s")
+
+
+def _tls() -> TlsConfig:
+    """Return the settings of the command that runs, or of the program that asks."""
+    context = click.get_current_context(silent=True)
+    options = None if context is None else context.find_object(Options)
+    client = client_from_environment(os.environ) if options is None else options.load().client
+    return client.tls
+
+
+@cache
+def _read_once(config: TlsConfig) -> Credentials | None:
+    return credentials_in(config)
+
+
+async def _connect(address: str) -> ByteStream:
+    if (root := shared_path(address)) is not None:
+        from folkmoot.cli.common import shared_directory
+
+        return await shared_directory.connect(root)
+    host, port = parse_address(address)
+    credentials = _read_once(_tls())
+    stream = await anyio.connect_tcp(host, port)
+    if credentials is None:
+        return stream
+    secured = SecureStream(stream, Tls(credentials, accepts=False))
+    await secured.shake_hands()
+    return secured
+
+
+@asynccontextmanager
+async def conversation(
+    address: str, *, timeout_s: float, who: Expected = ANYONE
+) -> AsyncIterator[Conversation]:
+    """Connect to the one server at `address`. Raises OtherCluster or ConnectionLost for another
+    one than is expected.
+    """
+    try:
+        with anyio.fail_after(timeout_s):
+            stream = await _connect(address)
+    except TimeoutError:
+        raise ConnectionLost(f"{address} did not answer within {timeout_s:g} s") from None
+    except UnicodeError as error:
+        raise ConnectionLost(f"{address} has no valid host name: {error}") from None
+    except (OSError, anyio.BrokenResourceError) as error:
+        raise ConnectionLost(f"{address}: {cause_of(error)}") from None
+    async with stream:
+        talk = Conversation(address, stream, timeout_s)
+        await talk.greet(who)
+        yield talk

@@ -1,0 +1,336 @@
+"""Values of maps and topics as a user types them.
+
+The codec record says how values are encoded, but not which types an application expects, and
+a value of another kind is one that programs cannot read. So what is there is looked at first: what
+is typed becomes the like of the value that it replaces, else of the others, and is refused where it
+cannot.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import math
+from collections.abc import Callable, Iterable, Mapping
+from itertools import chain
+from typing import Any, Literal, NamedTuple, NoReturn
+
+import attrs
+
+from folkmoot.api.stored_values import choose_codec
+from folkmoot.core.errors import UsageError
+from folkmoot.primitives.values.json_form import to_form
+from folkmoot.primitives.values.plain_values import unpack_value
+
+Codec = Literal["msgpack", "json", "bytes"]
+Type = Literal["text", "int", "json", "bytes"]
+"""What VALUE is said to be with --type."""
+SAMPLES = 8
+"""So many values are looked at."""
+JSON_DEPTH_MAX = 100
+"""Python reads deeper JSON than it can walk through to show it."""
+_TOO_DEEP = f"the value is nested too deeply: the limit for JSON is {JSON_DEPTH_MAX} levels"
+
+
+@attrs.frozen
+class TypedValues:
+    """Values of one collection, written like those that are there already."""
+
+    where: str
+    """Whose they are, for messages: "map 'users'"."""
+    codec: Codec = "msgpack"
+    """As in `cluster.map(name, codec=...)`."""
+    known: tuple[object, ...] = ()
+    """Some that are there."""
+    key: str = ""
+    """Under which the value stands that is replaced."""
+    replaced: tuple[object, ...] = ()
+    """That value, where there is one that says of which kind it is: it decides, not the others."""
+    is_certain: bool = False
+    """Whether the codec was given or recorded, so that no other is tried."""
+
+    @classmethod
+    def like(cls, where: str, samples: Iterable[bytes], said: Codec | None = None) -> TypedValues:
+        """Find out from some of them. A few that were written differently do not count.
+
+        It is a guess, unless the codec is `said`: 5 in JSON is the same byte as 53 in msgpack.
+        """
+        found = list(samples)
+        if said == "bytes":
+            return cls(where, said, tuple(found))
+        read = {
+            codec: [value for data in found if (value := decode(data)) is not _NONE]
+            for codec, decode in _SAMPLERS.items()
+        }
+        if said:
+            return cls(where, said, tuple(read[said]))
+        codec = max(read, key=lambda one: len(read[one]))  # the first of those that read as many
+        if found and 2 * len(read[codec]) < len(found):
+            return cls(where, "bytes", tuple(found))
+        return cls(where, codec, tuple(read[codec]))
+
+    @classmethod
+    def of(
+        cls, where: str, recorded: str | None, samples: Iterable[bytes], explicit: str | None = None
+    ) -> TypedValues:
+        """Use the explicit codec, else the recorded one. Raises as `choose_codec` does."""
+        found = list(samples)
+        codec = choose_codec(where, recorded, explicit=explicit, samples=found)
+        like = cls.like(where, found, codec.name)
+        return attrs.evolve(like, is_certain=bool(explicit or recorded))
+
+    def instead_of(self, key: str, data: bytes | None) -> TypedValues:
+        """Return these for what shall stand under `key`, in place of `data`."""
+        present = _NONE if data is None or self.codec == "bytes" else _SAMPLERS[self.codec](data)
+        if present is _NONE:
+            return self
+        if present is None:  # a kind of its own, and a gap where there are others
+            return attrs.evolve(self, known=(None, *self.known))
+        return attrs.evolve(self, key=key, replaced=(present,))
+
+    def read(self, data: bytes | None) -> object:
+        """Return a value as it is to be shown: its bytes, where it is nothing that we know."""
+        if data is None or self.codec == "bytes":
+            return data
+        for codec in (self.codec,) if self.is_certain else (self.codec, *_DECODERS):
+            if (value := _DECODERS[codec](data)) is not _NONE:
+                return _with_float_tags(value)
+        return data
+
+    def decode(self, data: bytes) -> object:
+        """Return a value as it is to be acted on: by this codec alone. Raises ValueError."""
+        value = data if self.codec == "bytes" else _DECODERS[self.codec](data)
+        if value is _NONE:
+            raise ValueError(
+                f"it is not valid {self.codec} or is nested too deeply: specify its encoding with "
+                "--codec"
+            )
+        return _with_float_tags(value)
+
+    def parse(self, data: bytes, type: Type | None) -> object:
+        """Return what is meant by VALUE: what `type` says, or the like of what is there.
+
+        Raises UsageError saying what would do.
+        """
+        if self.codec == "bytes" and type in (None, "text", "bytes"):
+            return data
+        if type is not None:
+            return self._with_bytes(_PARSERS[type](data))
+        kinds = {_kind(value) for value in self.replaced or self.known}
+        if kinds == {"bytes"}:
+            return data
+        if kinds <= {"strings"}:
+            return _text(data)
+        if _is_deep_json(data):
+            raise UsageError(_TOO_DEEP)
+        value = self._like_one_of(kinds, self._with_bytes(_from_json(data)), data)
+        if value is not _NONE:
+            return value
+        if "strings" in kinds or kinds == {"null"}:
+            return _text(data)
+        return self._refuse(data, kinds)
+
+    def doubt(self, data: bytes, value: object) -> str:
+        """Say what else VALUE may have been meant to be; "" where what is there leaves no doubt.
+
+        A text that reads like a number is one where there are others like it. But "false" is not:
+        for a program that text is true.
+        """
+        likely = _reads_like(data)
+        if not isinstance(value, str) or likely == "strings":
+            return ""
+        there = self.replaced or self.known
+        texts = [one.encode(errors="replace") for one in there if isinstance(one, str)]
+        is_alike = likely in map(_reads_like, texts)
+        if (is_alike and likely != "true or false") or (self.replaced and not is_alike):
+            return ""
+        return f"stored as a string: with --type json it is {_KINDS[likely].one}"
+
+    def _with_bytes(self, value: object) -> object:
+        """Undo what the output does to bytes. JSON itself has none."""
+        return _with_bytes(value) if self.codec == "msgpack" else value
+
+    def _like_one_of(self, kinds: set[str], value: Any, data: bytes) -> object:
+        """Return the value as it is where it is of one of these kinds; else _NONE."""
+        truth = data.strip().lower()  # as Python writes it, too, and `echo`
+        if "true or false" in kinds and truth in (b"true", b"false"):
+            return truth == b"true"
+        kind = "" if value is _NONE else _kind(value)
+        if kind == "whole numbers" and kind not in kinds and "numbers" in kinds:
+            with contextlib.suppress(OverflowError):
+                return float(value)
+        is_like = kind in kinds and (kind != "objects" or self._fields() <= value.keys())
+        return value if is_like else _NONE
+
+    def _fields(self) -> set[object]:
+        """The fields that all known objects have: those of a typed map's class."""
+        there = (*self.known, *self.replaced)
+        objects = [value.keys() for value in there if isinstance(value, Mapping)]
+        return set.intersection(*map(set, objects)) if objects else set()
+
+    def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
+        fields = ", ".join(sorted(map(str, self._fields())))
+        of_fields = f" with the fields {fields}" if "objects" in kinds and fields else ""
+        names = [_KINDS[kind].one if self.replaced else kind for kind in sorted(kinds)]
+        there = f"{' or '.join(names)}{of_fields}"
+        under = f" under {self.key!r}" if self.replaced else ""
+        forms = " or ".join(
+            "JSON with all of these fields" if kind == "objects" and fields else _KINDS[kind].form
+            for kind in sorted(kinds)
+        )
+        typed = data.decode(errors="backslashreplace")
+        shown = typed if len(typed) <= 40 else typed[:40] + "..."
+        type_ = "text" if _from_json(data) is _NONE else "json"
+        raise UsageError(
+            f"{self.where} holds {there}{under}, but {shown!r} has a different type: write "
+            f"{forms}, or pass --type {type_} to store it anyway (applications may fail to read "
+            "it)"
+        )
+
+
+_NONE = object()
+
+
+def _from_msgpack(data: bytes) -> object:
+    try:
+        return unpack_value(data)
+    except ValueError:
+        return _NONE
+
+
+def _from_json(data: bytes) -> object:
+    try:
+        return _json(data)
+    except UsageError:
+        return _NONE
+
+
+def _json_sample(data: bytes) -> object:
+    """Return the value, or an empty one of its kind where it is too deep: it is JSON even so."""
+    value = _from_json(data)
+    if value is _NONE and _is_deep_json(data):
+        return {} if data.lstrip().startswith(b"{") else []
+    return value
+
+
+def _is_deep_json(data: bytes) -> bool:
+    try:
+        return _is_too_deep(json.loads(data))
+    except (ValueError, RecursionError) as error:
+        return isinstance(error, RecursionError)
+
+
+def _is_too_deep(value: object) -> bool:
+    level = [value]
+    for _ in range(JSON_DEPTH_MAX + 1):
+        containers = [one for one in level if isinstance(one, list | dict)]
+        if not containers:
+            return False
+        contents = (one.values() if isinstance(one, dict) else one for one in containers)
+        level = list(chain.from_iterable(contents))
+    return True
+
+
+def _refuse_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not valid JSON")
+
+
+def _finite(digits: str) -> float:
+    if math.isinf(number := float(digits)):
+        raise ValueError(f"{digits} is too large a number")
+    return number
+
+
+def _with_float_tags(value: object) -> object:
+    """Replace NaN and infinities with {"$float": ...}: JSON output would show them as null."""
+    if isinstance(value, list):
+        return [_with_float_tags(one) for one in value]
+    if isinstance(value, dict):
+        return {key: _with_float_tags(one) for key, one in value.items()}
+    return to_form(value) if isinstance(value, float) else value
+
+
+def _with_bytes(value: object) -> object:
+    """The value with bytes in place of each {"base64": ...}, and floats for {"$float": ...}."""
+    if isinstance(value, list):
+        return [_with_bytes(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    if len(value) == 1 and value.get("$float") in ("nan", "inf", "-inf"):
+        return float(value["$float"])
+    if value.keys() == {"base64"} and isinstance(value["base64"], str):
+        try:
+            return base64.b64decode(value["base64"], validate=True)
+        except ValueError:
+            return value
+    return {key: _with_bytes(one) for key, one in value.items()}
+
+
+class ValueKind(NamedTuple):
+    """A kind of value: its name, and how one is typed."""
+
+    types: tuple[type, ...]
+    one: str
+    form: str
+
+
+_KINDS = {
+    "strings": ValueKind((str,), "a string", "any text"),
+    "bytes": ValueKind((bytes,), "bytes", '{"base64": "..."}'),
+    "true or false": ValueKind((bool,), "true or false", "true or false"),
+    "whole numbers": ValueKind((int,), "a whole number", "a whole number like 3"),
+    "numbers": ValueKind((float,), "a number", "a number like 0.5"),
+    "lists": ValueKind((list,), "a list", "a list like [1, 2]"),
+    "objects": ValueKind((dict,), "an object", 'an object like {"name": "Ann"}'),
+    "null": ValueKind((type(None),), "null", "null"),
+}
+
+
+def _kind(value: object) -> str:
+    return next((name for name, kind in _KINDS.items() if type(value) in kind.types), "null")
+
+
+def _reads_like(data: bytes) -> str:
+    """Of which kind this is, read as JSON; a text where it is none."""
+    value = _json_sample(data)
+    return "strings" if value is _NONE else _kind(value).removeprefix("whole ")
+
+
+def _text(data: bytes) -> str:
+    try:
+        return data.decode()
+    except UnicodeDecodeError as error:
+        raise UsageError(
+            f"the value is not valid UTF-8 ({error.reason}): use --type bytes"
+        ) from None
+
+
+def _int(data: bytes) -> int:
+    try:
+        return int(_text(data))
+    except ValueError:
+        raise UsageError(f"{_text(data)[:40]!r} is not a whole number") from None
+
+
+def _json(data: bytes) -> object:
+    try:
+        value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
+    except RecursionError:
+        raise UsageError(_TOO_DEEP) from None
+    except ValueError as error:
+        quoted = "a string needs quotes in JSON: '\"like this\"'"
+        raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
+    if _is_too_deep(value):
+        raise UsageError(_TOO_DEEP)
+    return value
+
+
+_DECODERS: dict[Codec, Callable[[bytes], object]] = {"msgpack": _from_msgpack, "json": _from_json}
+_SAMPLERS: dict[Codec, Callable[[bytes], object]] = {**_DECODERS, "json": _json_sample}
+_PARSERS: dict[Type, Callable[[bytes], object]] = {
+    "text": _text,
+    "int": _int,
+    "json": _json,
+    "bytes": bytes,
+}

@@ -1,0 +1,151 @@
+"""`configure`: show or change the settings of a resource."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME
+from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.contents.resources import look_up
+from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.util.parsing import parse_duration, parse_size
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+
+
+def _integer(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        raise ValueError("expected a whole number") from None
+
+
+def _is_none(text: str) -> bool:
+    return text.strip().lower() == "none"
+
+
+def _age(text: str) -> float | None:
+    return None if _is_none(text) else parse_duration(text)
+
+
+def _bounds(text: str) -> tuple[int | None, ...] | None:
+    if _is_none(text):
+        return None
+    if text.count(",") != 1:
+        raise ValueError("expected LOW,HIGH, such as 0,100 or 0,none")
+    return tuple(None if _is_none(end) else _integer(end) for end in text.split(","))
+
+
+PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
+    "counter": {"bounds": _bounds},
+    "lock": {"lock_delay": parse_duration},
+    "queue": {"size": _integer, "attempts": _integer},
+    "rate_limiter": {"rate": _integer, "per": parse_duration, "burst": _integer},
+    "semaphore": {"permits": _integer},
+    "topic": {"count": _integer, "bytes": parse_size, "age": _age},
+}
+"""For each type, the keyword arguments of its `configure()`."""
+
+
+@click.command(cls=CliCommand)
+@click.argument("name", type=NAME)
+@click.argument("assignments", nargs=-1, metavar="[SETTING=VALUE]...")
+@click.option(
+    "--type",
+    "kind",
+    type=click.Choice(list(PARSERS)),
+    metavar="TYPE",
+    help="Create the resource with this type if it does not exist.",
+)
+@click.pass_obj
+def configure(options: Options, name: str, assignments: Sequence[str], kind: str | None) -> int:
+    """Show or change the settings of the resource NAME.
+
+    Changes apply to all clients and last until the resource is deleted. Prints the resulting
+    settings, with durations in seconds. Exits with 1 if the resource does not exist.
+
+    \b
+    counter        bounds=0,100 (either can be none)
+    lock           lock_delay=10s
+    queue          size=1000 attempts=3
+    rate_limiter   rate=100 per=1m burst=10
+    semaphore      permits=4
+    topic          count=1000 bytes=16MiB age=1h (or none)
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        try:
+            proxy, changes = await _open(cluster, name, kind, assignments, options.timeout)
+            if changes:
+                await proxy.configure(**changes, timeout=options.timeout)
+                options.applied = "yes"
+        except ConfigError as error:  # an argument is wrong, not the configuration file
+            raise UsageError(str(error)) from None
+        settings = await proxy.settings(timeout=options.timeout)
+        if options.json:
+            options.out.show(settings)
+        else:
+            for setting, value in settings.items():
+                options.out.field(setting, _format(value))
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+async def _open(
+    cluster: Cluster, name: str, kind: str | None, assignments: Sequence[str], timeout_s: float
+) -> tuple[Any, dict[str, object]]:
+    """Return the resource's proxy, and the arguments for its `configure()`."""
+    import folkmoot
+    from folkmoot.primitives import proxy_name
+
+    info = await look_up(cluster, name, timeout_s)
+    if info is None:
+        if kind is None or not assignments:
+            raise Absent(
+                f"there is no resource {name!r} (idle ones are removed); "
+                "pass --type and SETTING=VALUE to create it"
+            )
+        changes = _parse(kind, assignments)
+        if kind == "rate_limiter" and "rate" not in changes:
+            raise UsageError(f"the rate limiter {name!r} does not exist yet: pass rate= as well")
+        return getattr(cluster, kind)(name, **changes), changes
+    if kind not in (None, info.type_name):
+        raise UsageError(f"{name!r} has type {info.type_name}, not {kind}: check the name")
+    kind = info.type_name
+    if kind not in PARSERS:
+        raise UsageError(f"{name!r} has type {kind}; configurable types are {', '.join(PARSERS)}")
+    # Omitted settings must survive if the resource is removed as idle in the meantime.
+    config = info.config if len(PARSERS[kind]) > 1 else {}
+    resource = cluster.client.resource(name, kind, info.type_version, config)
+    return getattr(folkmoot, proxy_name(kind))(resource), _parse(kind, assignments)
+
+
+def _parse(kind: str, assignments: Sequence[str]) -> dict[str, object]:
+    parsers, changes = PARSERS[kind], dict[str, object]()
+    for assignment in assignments:
+        setting, equals, text = assignment.partition("=")
+        setting = setting.replace("-", "_")
+        if not equals or setting not in parsers:
+            known = ", ".join(parsers)
+            raise UsageError(f"{assignment!r}: expected SETTING=VALUE; a {kind} has {known}")
+        if setting in changes:
+            raise UsageError(f"{setting} is given twice: pass it once")
+        try:
+            changes[setting] = parsers[setting](text)
+        except ValueError as error:
+            raise UsageError(f"{assignment!r}: {error}") from None
+    return changes
+
+
+def _format(value: object) -> str:
+    """Write a value in the form that the command accepts."""
+    if isinstance(value, tuple):
+        return ",".join(map(_format, value))
+    return "none" if value is None else str(value).removesuffix(".0")

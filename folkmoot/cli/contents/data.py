@@ -1,0 +1,311 @@
+"""`get`, `set`, `add`, `del`, `keys`, `items` and `codec`: collections from a shell.
+
+The commands convert values (`values.py`) and leave the rest to the resource's adapter.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import KEY, NAME, Whole
+from folkmoot.cli.common.data_options import (
+    codec_option,
+    expires_option,
+    kind_option,
+    name_argument,
+    prefix_option,
+    raw_option,
+    ttl_option,
+    type_option,
+    value_of,
+    with_adapter,
+)
+from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.contents.resources import look_up, tell_if_absent
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.values import Codec, Type
+    from folkmoot.cli.contents.adapter_base import Adapter
+
+_key = click.argument("key", type=NAME)
+
+
+@click.command(cls=DataCommand)
+@raw_option
+@codec_option
+@name_argument
+@click.argument("key", type=KEY)
+@click.pass_obj
+def get(
+    options: Options,
+    raw: bool,
+    codec: Codec | None,
+    map_name: str,
+    key: str,
+    kind: str | None = None,
+) -> int:
+    """Print the value of KEY. Exits with 1 if the key does not exist.
+
+    KEY is a path in a tree, an index in a list, and an element in a set. A multimap gives a list
+    of values. Strings are printed unchanged, and other values as JSON. With --json, the fields
+    are key, value, version and ttl.
+    """
+
+    async def use(target: Adapter) -> None:
+        found = await target.get(key, bytes if raw else (await target.values(codec)).read)
+        if found is None:
+            raise await _absent(target, key)
+        if options.json:
+            options.out.show({"key": key, **found._asdict()})
+        elif raw and isinstance(found.value, bytes):
+            sys.stdout.buffer.write(found.value)
+        else:
+            options.out.value(found.value)
+
+    return with_adapter(options, map_name, kind, use)
+
+
+async def _absent(target: Adapter, key: str) -> Absent:
+    """Return the error for a missing key. The resource's name may be the one mistyped."""
+    if await look_up(target.cluster, target.name, target.timeout_s) is None:
+        return Absent(f"{target.missing(key)}: there is no such {target.type_name}")
+    return Absent(target.missing(key))
+
+
+def _show_change(options: Options, key: str, revision: int | None) -> None:
+    result = {"key": key, "revision": revision}
+    options.out.show(result, "") if revision is None else options.out.revision(result)
+
+
+@click.command("set", cls=DataCommand)
+@type_option
+@raw_option
+@codec_option
+@kind_option
+@ttl_option
+@expires_option
+@click.option(
+    "--if-version",
+    type=Whole(min=0),
+    metavar="N",
+    help="Set only if the key has this version; 0 means it must not exist.",
+)
+@name_argument
+@_key
+@click.argument("value")
+@click.pass_obj
+def set_(
+    options: Options,
+    /,
+    type_: Type | None,
+    raw: bool,
+    codec: Codec | None,
+    kind: str | None,
+    map_name: str,
+    key: str,
+    value: str,
+    **flags: Any,
+) -> int:
+    """Set KEY to VALUE and print the revision. A VALUE of "-" reads standard input.
+
+    VALUE gets the type of the key's current value or, for a new key, of the other values. If
+    there are none, it is a string. Write objects as JSON. A value of a different type is
+    rejected unless you pass --type. A new resource is a map unless you pass --kind.
+
+    \b
+    folkmoot set greetings me hello
+    folkmoot set stock apples 3 --type int
+    folkmoot set users ada '{"name": "Ada", "age": 36}' --type json
+    folkmoot set services /api up --kind tree
+
+    Exits with 1 if --if-version does not match.
+    """
+    from folkmoot.cli.contents.adapter_base import WriteFlags
+
+    typed = value_of(value)
+
+    async def use(target: Adapter) -> None:
+        data, doubt = typed, ""
+        if not raw:
+            present = await target.replaced(key)
+            values = (await target.values(codec)).instead_of(key, present)
+            data, doubt = target.encode(values, typed, type_)
+        revision = await target.set(key, data, WriteFlags(**flags))
+        options.applied = "yes"
+        if doubt:
+            options.notice(f"{key or map_name!r} is {doubt}")
+        _show_change(options, key, revision)
+
+    return with_adapter(options, map_name, kind, use)
+
+
+@click.command(cls=DataCommand)
+@type_option
+@codec_option
+@kind_option
+@ttl_option
+@expires_option
+@name_argument
+@click.argument("first", metavar="[KEY]")
+@click.argument("second", metavar="VALUE", required=False)
+@click.pass_obj
+def add(
+    options: Options,
+    /,
+    type_: Type | None,
+    codec: Codec | None,
+    kind: str | None,
+    map_name: str,
+    first: str,
+    second: str | None,
+    **flags: Any,
+) -> int:
+    """Add to a set, list, multimap or counter map. A new resource needs --kind.
+
+    \b
+    folkmoot add admins ada --kind set              prints whether it is new
+    folkmoot add steps build --kind list            prints the length
+    folkmoot add steps 0 checkout                   inserts before index 0
+    folkmoot add roles ada editor --kind multi_map  prints whether it is new
+    folkmoot add hits /home 5 --kind counter_map    prints the count
+
+    VALUE is read as by `set`.
+    """
+    from folkmoot.cli.common.argument_types import bytes_of
+    from folkmoot.cli.contents.adapter_base import WriteFlags
+
+    words = (value_of(first),) if second is None else (bytes_of(first), value_of(second))
+
+    async def use(target: Adapter) -> None:
+        key, typed = target.split_addition(words)
+        values = await target.values(codec)
+        data, doubt = (b"", "") if typed is None else target.encode(values, typed, type_)
+        text = NAME(key.decode(errors="surrogateescape"))
+        result = await target.add(text, data, values.codec, WriteFlags(**flags))
+        options.applied = "yes"
+        if doubt:
+            options.notice(f"the value is {doubt}")
+        options.out.event({"name": map_name, **result}, tuple(result.values()))
+
+    return with_adapter(options, map_name, kind, use, default=None)
+
+
+@click.command("del", cls=DataCommand)
+@click.option(
+    "--if-version", type=Whole(min=1), metavar="N", help="Delete only if the key has this version."
+)
+@click.option("--recursive", is_flag=True, help="Also delete a tree node's descendants.")
+@click.option("--value", metavar="VALUE", help="Delete only this value of a multimap's key.")
+@type_option
+@codec_option
+@name_argument
+@_key
+@click.pass_obj
+def delete(
+    options: Options,
+    if_version: int | None,
+    recursive: bool,
+    value: str | None,
+    type_: Type | None,
+    codec: Codec | None,
+    map_name: str,
+    key: str,
+    kind: str | None = None,
+) -> int:
+    """Delete KEY and print the revision. Exits with 1 if the key does not exist."""
+    from folkmoot.cli.contents.adapter_base import WriteFlags
+
+    flags = WriteFlags(if_version=if_version, recursive=recursive or None)
+    typed = None if value is None else value_of(value)
+
+    async def use(target: Adapter) -> None:
+        try:
+            if typed is None:
+                revision = await target.delete(key, flags)
+            else:
+                flags.only(target)
+                values = await target.values(codec)
+                data, _ = target.encode(values, typed, type_)
+                revision = await target.delete_value(key, data, values.codec)
+        except KeyError:
+            raise await _absent(target, key if value is None else f"{key}={value}") from None
+        options.applied = "yes"
+        _show_change(options, key, revision)
+
+    return with_adapter(options, map_name, kind, use)
+
+
+@click.command(cls=DataCommand)
+@prefix_option
+@name_argument
+@click.pass_obj
+def keys(options: Options, prefix: str, map_name: str) -> int:
+    """List the keys of a collection in order, as of a single revision."""
+
+    async def use(target: Adapter) -> None:
+        found = await target.keys(prefix)
+        if not found:
+            await tell_if_absent(target.cluster, options, target.type_name, map_name)
+        if options.json:
+            options.out.show(found)
+        for key in () if options.json else found:
+            options.out.event({}, (key,))
+
+    return with_adapter(options, map_name, None, use)
+
+
+@click.command(cls=DataCommand)
+@prefix_option
+@raw_option
+@codec_option
+@name_argument
+@click.pass_obj
+def items(options: Options, prefix: str, raw: bool, codec: Codec | None, map_name: str) -> int:
+    """List the contents of any data primitive in key order, one entry per line.
+
+    The resource is read in pages, so concurrent changes may or may not appear.
+    """
+
+    async def use(target: Adapter) -> None:
+        read = None
+        async for entry in target.entries(prefix):
+            if read is None:
+                read = bytes if raw else (await target.values(codec, [entry.data])).read
+            row = {"key": target.label(entry.key), "value": read(entry.data)}
+            shown = {column: row[column] for column in target.columns()}
+            options.out.event(shown, tuple(shown.values()))
+        if read is None:
+            await tell_if_absent(target.cluster, options, target.type_name, map_name)
+
+    return with_adapter(options, map_name, None, use, is_stream=True)
+
+
+@click.command("codec", cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.argument(
+    "codec", type=click.Choice(["msgpack", "json", "bytes", "custom", "none"]), required=False
+)
+@click.pass_obj
+def codec_(options: Options, name: str, codec: str | None) -> int:
+    """Print or change the codec that a resource records. Stored values are not converted."""
+    from folkmoot.api.stored_values import describe_stored, record_codec
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        info = await describe_stored(cluster.client, name, timeout=options.timeout)
+        if info is None:
+            raise Absent(f"there is no resource {name!r}")
+        recorded = info.codec
+        if codec is not None:
+            recorded = None if codec == "none" else codec
+            await record_codec(cluster.client, name, recorded, timeout=options.timeout)
+            options.applied = "yes"
+        options.out.show({"name": name, "codec": recorded}, recorded or "none")
+        return ExitCode.OK
+
+    return with_cluster(options, use)

@@ -1,0 +1,136 @@
+"""Write resources to an export file."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, TYPE_CHECKING
+
+from folkmoot.api.stored_values import AmbiguousCodec
+from folkmoot.cli.common.encoding import stored_info
+from folkmoot.cli.common.exits import Absent
+from folkmoot.cli.contents.adapter_base import Adapter, Record
+from folkmoot.cli.contents.adapters import ADAPTERS
+from folkmoot.cli.contents.export_format import MARK, VERSION, Section, to_line
+from folkmoot.cli.contents.resources import look_up
+from folkmoot.core.errors import ResourceTypeError
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.primitives.values.encoding import CodecName
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster, ResourceInfo
+
+
+def _why_skipped(info: ResourceInfo) -> str:
+    if info.type_name in ("queue", "topic"):
+        return "its delivery state is tied to this cluster's log; use `folkmoot snapshot save`"
+    if any(machine.type_name == info.type_name for machine in BUILTIN_MACHINES):
+        return "it coordinates this cluster's clients and holds no portable data"
+    return "only its own state machine can read it; use `folkmoot snapshot save`"
+
+
+async def select(
+    cluster: Cluster, names: Sequence[str], prefixes: Sequence[str], timeout_s: float
+) -> list[ResourceInfo]:
+    """Return the resources in name order. Each name and prefix must match something."""
+    found = {}
+    for name in names:
+        if (info := await look_up(cluster, name, timeout_s)) is None:
+            raise Absent(f"there is no resource {name!r}")
+        if info.type_name not in ADAPTERS:
+            raise ResourceTypeError(
+                f"cannot export {info.type_name} {name!r}: {_why_skipped(info)}"
+            )
+        found[name] = info
+    for prefix in prefixes:
+        if not (matches := await cluster.resources(prefix=prefix, timeout=timeout_s)):
+            raise Absent(f"there is no resource whose name starts with {prefix!r}")
+        found |= {info.name: info for info in matches}
+    return [found[name] for name in sorted(found)]
+
+
+class Export:
+    """One export in progress."""
+
+    def __init__(self, file: IO[bytes], on_progress: Callable[[int], None]) -> None:
+        self.sections: list[Section] = []
+        self.skipped: list[Record] = []
+        self._file, self._on_progress = file, on_progress
+        self._count = 0
+
+    async def write(
+        self, cluster: Cluster, resources: list[ResourceInfo], timeout_s: float
+    ) -> None:
+        """Write the whole file. Its last line is missing unless everything succeeds."""
+        self._file.write(to_line({MARK: VERSION}))
+        for info in resources:
+            if info.type_name in ADAPTERS:
+                await self._write_section(ADAPTERS[info.type_name](cluster, info.name, timeout_s))
+            else:
+                self._skip(f"{info.type_name} {info.name!r}", _why_skipped(info))
+        self._file.write(
+            to_line({"end": True, "resources": len(self.sections), "entries": self._count})
+        )
+
+    async def _write_section(self, source: Adapter) -> None:
+        info = await stored_info(source.cluster, source.name, source.timeout_s)
+        codec, encoding = info.codec if info else None, await _encoding(source)
+        section = Section(source.name, type(source), codec, encoding, await source.settings())
+        self.sections.append(section)
+        self._file.write(to_line(section.heading()))
+        owned = 0
+        async for entry in source.exported():
+            if entry.owned:
+                owned += 1
+                continue
+            self._file.write(to_line(section.to_record(entry)))
+            section.count += 1
+            self._count += 1
+            if self._count % 1000 == 0:
+                self._on_progress(self._count)
+        if owned:
+            self._skip(f"{owned} of the entries of {source}", "they end with their owner's session")
+
+    def _skip(self, what: str, reason: str) -> None:
+        self.skipped.append({"skipped": what, "reason": reason})
+        self._file.write(to_line(self.skipped[-1]))
+
+
+async def _encoding(source: Adapter) -> CodecName:
+    """Any choice is lossless. Ambiguous values stay bytes, so that nobody edits a wrong guess."""
+    try:
+        return (await source.values(None)).codec
+    except AmbiguousCodec:
+        return "bytes"
+
+
+@contextmanager
+def open_output(name: str) -> Iterator[IO[bytes]]:
+    """Open standard output, a pipe, or a file that replaces `name` only if the block succeeds."""
+    if name == "-":
+        yield sys.stdout.buffer
+        return
+    if os.path.exists(name) and not os.path.isfile(name):
+        with open(name, "wb") as stream:
+            yield stream
+        return
+    path = Path(name).resolve()
+    try:
+        descriptor, partial = tempfile.mkstemp(".partial", f"{path.name[:50]}.", path.parent)
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, name) from None
+    try:
+        with open(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        with suppress(FileNotFoundError):
+            shutil.copymode(path, partial)
+        os.replace(partial, path)
+    finally:
+        Path(partial).unlink(missing_ok=True)

@@ -1,0 +1,73 @@
+"""Temporary storage for the validated entries of an import.
+
+An on-disk SQLite table finds duplicates and sorts keys in bounded memory. The input is read only
+once, so pipes work, and what is written is exactly what was validated.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from folkmoot.cli.contents.import_source import LineError
+from folkmoot.core.config import LimitsConfig
+from folkmoot.core.errors import StorageError, UsageError
+from folkmoot.primitives.maps.map_entries import RawEntry
+
+
+class Spool:
+    """Entries by section number and key."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._execute = database.execute
+        self._execute(
+            "CREATE TABLE entries (section, key, line, ttl, expires_at, data,"
+            " PRIMARY KEY (section, key))"
+        )
+
+    def add(self, section: int, line: int, entry: RawEntry) -> None:
+        """Store an entry. Raises UsageError for a duplicate key."""
+        row = section, entry.key.encode(), line, entry.ttl, entry.expires_at, entry.data
+        try:
+            self._execute("INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?)", row)
+        except sqlite3.IntegrityError:
+            first = self.line_of(section, entry.key)
+            raise UsageError(f"this repeats the entry on line {first}: remove one") from None
+
+    def line_of(self, section: int, key: str) -> int:
+        """Return the line of a stored entry."""
+        query = "SELECT line FROM entries WHERE section = ? AND key = ?"
+        return int(self._execute(query, (section, key.encode())).fetchone()[0])
+
+    def entries(self, section: int) -> Iterator[RawEntry]:
+        """Iterate over a section's entries in key order."""
+        query = "SELECT key, data, ttl, expires_at FROM entries WHERE section = ? ORDER BY key"
+        return (RawEntry(key.decode(), *rest) for key, *rest in self._execute(query, (section,)))
+
+    def check_sizes(self, limits: LimitsConfig) -> None:
+        """Raise LineError for the first key or value that the cluster would reject."""
+        row = self._execute(
+            "SELECT line, length(key), length(data) FROM entries"
+            " WHERE length(key) > ? OR length(data) > ? LIMIT 1",
+            (limits.key_bytes_max, limits.value_bytes_max),
+        ).fetchone()
+        if row is not None:
+            what, size = ("key", row[1]) if row[1] > limits.key_bytes_max else ("value", row[2])
+            limit = getattr(limits, setting := f"{what}_bytes_max")
+            raise LineError(
+                row[0], f"the {what} has {size} bytes; the limit is {limit} ({setting})"
+            )
+
+
+@contextmanager
+def open_spool() -> Iterator[Spool]:
+    """Create a spool in a private file that does not outlive the process."""
+    try:
+        with closing(sqlite3.connect("")) as database:
+            yield Spool(database)
+    except sqlite3.OperationalError as error:
+        raise StorageError(
+            f"cannot write the import's temporary file ({error}): set TMPDIR to a directory with "
+            "more free space"
+        ) from error

@@ -1,0 +1,177 @@
+"""An import in three steps: read the file, check it against the cluster, and write."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from folkmoot.api.stored_values import AmbiguousCodec, describe_stored
+from folkmoot.cli.contents.adapter_base import Adapter, Record
+from folkmoot.cli.contents.export_format import MARK, VERSION, Section, check_fields
+from folkmoot.cli.contents.import_source import LineError, Member, Source
+from folkmoot.cli.contents.import_spool import Spool
+from folkmoot.core.errors import ResourceTypeError, UsageError
+from folkmoot.primitives.maps.map_entries import RawEntry
+from folkmoot.primitives.values.json_form import to_form
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+
+
+async def plain_section(target: Adapter, codec: str | None) -> Section:
+    """Describe the target of a plain JSON or TOML object."""
+    if target.fields != ("key", "value"):
+        raise ResourceTypeError(f"{target} has no keys with values: import an object into a map")
+    encoding = (await target.values(codec)).codec
+    record = None if encoding == "bytes" else encoding
+    return Section(target.name, type(target), record, encoding, is_codec_explicit=bool(codec))
+
+
+class Import:
+    """The contents of one file. Only `write` changes the cluster."""
+
+    def __init__(self, spool: Spool) -> None:
+        self.sections: list[Section] = []
+        self.has_written = False
+        self._spool = spool
+
+    @property
+    def count(self) -> int:
+        """The number of entries."""
+        return sum(section.count for section in self.sections)
+
+    def read_object(self, section: Section, members: Iterable[Member]) -> None:
+        """Read a plain object. Its values are literal: no tag has a special meaning."""
+        self.sections.append(section)
+        for line, key, value in members:
+            try:
+                is_raw = section.encoding == "bytes" and isinstance(value, str)
+                record = {"key": key, "value": to_form(value.encode() if is_raw else value)}
+                self._add(record, line)
+            except (UsageError, UnicodeError) as error:
+                raise LineError(line, f"key {key!r:.60}: {error}") from None
+            except RecursionError:
+                raise LineError(line, "the value is nested too deeply") from None
+        self._check_entries()
+
+    def read_export(self, source: Source) -> None:
+        """Read an export, which must be complete."""
+        line = source.line
+        if (version := source.value()[MARK]) != VERSION:
+            advice = "upgrade Folkmoot" if type(version) is int else f"write the number {VERSION}"
+            raise LineError(line, f"unknown export format {version!r:.20}: {advice}")
+        is_complete = False
+        while source.peek():
+            line, record = source.line, source.value()
+            if is_complete:
+                raise LineError(line, 'text follows the "end" record: import one export at a time')
+            if not isinstance(record, dict):
+                raise LineError(line, f"expected a JSON object, found {record!r:.40}")
+            try:
+                self._read_record(record, line)
+            except UsageError as error:
+                raise LineError(line, error) from None
+            is_complete = "end" in record
+        if not is_complete:
+            raise LineError(line, 'the file is truncated, as no "end" record follows: export again')
+        self._check_entries()
+
+    def _read_record(self, record: Record, line: int) -> None:
+        if "resource" in record:
+            self.sections.append(Section.from_heading(record, line))
+        elif "end" in record:
+            check_fields(record, ("end",), ("resources", "entries"))
+            for field, found in (("resources", len(self.sections)), ("entries", self.count)):
+                if record.get(field, found) != found:
+                    raise UsageError(
+                        f"the export had {record[field]!r:.20} {field}, but the file has {found}: "
+                        f'if you edited it, remove "{field}" from this line'
+                    )
+        elif "skipped" in record:
+            check_fields(record, ("skipped", "reason"))
+        elif self.sections:
+            self._add(record, line)
+        else:
+            raise UsageError('a "resource" record must precede the first entry')
+
+    def _add(self, record: Record, line: int) -> None:
+        section = self.sections[-1]
+        self._spool.add(len(self.sections) - 1, line, section.from_record(record))
+        section.count += 1
+
+    def _check_entries(self) -> None:
+        names: dict[str, Section] = {}
+        for number, section in enumerate(self.sections):
+            key = None
+            try:
+                if (first := names.setdefault(section.name, section)) is not section:
+                    raise UsageError(f"{section.name!r} is also on line {first.line}: remove one")
+                if check := section.adapter.entry_check(section.settings):
+                    for entry in self._spool.entries(number):
+                        key = entry.key
+                        check(entry)
+            except UsageError as error:
+                line = section.line if key is None else self._spool.line_of(number, key)
+                raise LineError(line, error) from None
+
+    def rename(self, name: str) -> None:
+        """Import the file's only resource under another name."""
+        if len(self.sections) != 1:
+            raise UsageError(
+                f"--into needs a file with one resource; this has {len(self.sections)}"
+            )
+        self.sections[0].name = name
+
+    async def check(self, cluster: Cluster, timeout_s: float) -> None:
+        """Compare the file with the cluster's limits and existing resources."""
+        self._spool.check_sizes(cluster.client.limits)
+        for number, section in enumerate(self.sections):
+            first = next(self._spool.entries(number), None)
+            try:
+                await _check_target(cluster, section, first, timeout_s)
+            except UsageError as error:
+                raise LineError(section.line, error) from None
+
+    async def write(
+        self, cluster: Cluster, timeout_s: float, on_progress: Callable[[int], None]
+    ) -> None:
+        """Write every section."""
+        done = 0
+        for number, section in enumerate(self.sections):
+            target = section.adapter(cluster, section.name, timeout_s, section.settings)
+            target.write_as(section.codec)
+            async for count in target.load(self._spool.entries(number)):
+                self.has_written = True
+                done += count
+                on_progress(done)
+
+
+async def _check_target(
+    cluster: Cluster, section: Section, first: RawEntry | None, timeout_s: float
+) -> None:
+    info = await describe_stored(cluster.client, section.name, timeout=timeout_s)
+    if info is None:
+        return
+
+    def require(what: str, found: object, wanted: object) -> None:
+        if found != wanted:
+            raise UsageError(
+                f"{section.name!r} exists with {what} {found}, but the import has {wanted}: "
+                "delete the resource first, or import under another name"
+            )
+
+    require("type", info.type_name, section.adapter.type_name)
+    target = section.adapter(cluster, section.name, timeout_s)
+    require("settings", await target.settings(), section.settings)
+    is_opaque = section.codec is None and section.encoding == "bytes"
+    if first is None or is_opaque or not (stored := await target.samples(1)):
+        return
+    # Without a record, trust --codec, and recognize what an interrupted import has written.
+    if info.codec or not (section.is_codec_explicit or stored == [first.data]):
+        try:
+            require("codec", (await target.values(None)).codec, section.encoding)
+        except AmbiguousCodec:
+            raise UsageError(
+                f"{target} may hold JSON or msgpack, and the import has {section.encoding}: "
+                "record its codec with `folkmoot codec NAME CODEC`"
+            ) from None

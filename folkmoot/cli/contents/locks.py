@@ -1,0 +1,178 @@
+"""`locks`: who holds what, who waits for it, and who waits for whom."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import attrs
+import click
+
+from folkmoot.cli.common.argument_types import NAME
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.core.diagnostics.printable import printable
+from folkmoot.views.holders import KINDS, Lock, lock_of
+from folkmoot.views.units import duration
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster, ResourceInfo
+
+DEPTH_MAX = 100
+"""So many locks are drawn below one another; what is deeper begins anew at the margin."""
+AT_ONCE = 100
+"""So many are asked for at a time."""
+
+
+@attrs.frozen
+class Task:
+    """A task that holds something while it waits. All by name."""
+
+    session: int
+    client: str
+    waits: list[str]
+    holds: list[str]
+
+
+@click.command(cls=CliCommand)
+@click.argument("prefix", default="", type=NAME)
+@click.option("--graph", is_flag=True, help="Show the wait-for graph of contended resources.")
+@click.pass_obj
+def locks(options: Options, prefix: str, graph: bool) -> int:
+    """List held locks, semaphores and elections whose names start with PREFIX.
+
+    Shows the type, holder, seconds held, and the numbers of holders and waiters.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found = await gather_locks(cluster, prefix, options.timeout)
+        if graph:
+            tasks = await gather_tasks(cluster, options.timeout)
+            if options.json:
+                locks, rows = [*map(attrs.asdict, found)], [*map(attrs.asdict, tasks)]
+                options.out.show({"locks": locks, "tasks": rows})
+                return ExitCode.OK
+            for line in draw(found, tasks):
+                options.out.line(line)
+            if options.out.is_terminal and not any(one.waiting for one in found):
+                options.out.line("Nobody waits.")
+            return ExitCode.OK
+        options.out.table(
+            [_row(one, for_people=options.out.is_terminal) for one in found],
+            {
+                "name": "name",
+                "type": "type",
+                "holder": "held by",
+                "seconds": "for",
+                "holding": "holders",
+                "waiting": "waiting",
+            },
+            right=["seconds", "holding", "waiting"],
+            empty="Nothing is held.",
+        )
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+def _row(lock: Lock, *, for_people: bool) -> dict[str, object]:
+    first = lock.holders[0] if lock.holders else None
+    seconds = None if first is None else first.seconds
+    return {
+        **attrs.asdict(lock),
+        "holder": None if first is None else first.client,
+        "seconds": duration(seconds) if for_people else seconds,
+        "holding": len(lock.holders),
+    }
+
+
+def draw(locks: Sequence[Lock], tasks: Sequence[Task]) -> Iterator[str]:
+    """Draw who waits for whom, as trees: below each lock who waits for it, and below him the locks
+    that he holds meanwhile, if somebody waits for these.
+    """
+    waited_for = {one.name: one for one in locks if one.waiting}
+    below = {name for task in tasks for name in task.holds if waited_for.keys() & task.waits}
+    drawn: set[str] = set()
+    tasks = list(tasks)
+    for name in [
+        *(one for one in waited_for if one not in below),
+        *waited_for,
+    ]:  # the last: of a circle, if there is one
+        if name not in drawn:
+            yield from _lines(*_branch(waited_for[name], waited_for, tasks, drawn))
+
+
+Branch = tuple[str, "list[Branch]"]
+"""A line, and what hangs on it."""
+
+
+def _branch(
+    lock: Lock, locks: Mapping[str, Lock], tasks: list[Task], drawn: set[str], depth: int = 0
+) -> Branch:
+    drawn.add(lock.name)
+    waiters: list[Branch] = []
+    for waiter in lock.waiters:
+        mine = (one for one in tasks if one.session == waiter.session and lock.name in one.waits)
+        task = next(mine, None)  # a client's tasks wait in the order in which they said so
+        if task is not None:
+            tasks.remove(task)
+        held = [
+            _branch(locks[name], locks, tasks, drawn, depth + 1)
+            for name in dict.fromkeys(task.holds if task is not None and depth < DEPTH_MAX else ())
+            if name in locks and name not in drawn
+        ]
+        waiters.append((f"{waiter} waits, for {duration(waiter.seconds)}", held))
+    if lock.waiting > len(waiters):
+        waiters.append((f"and {lock.waiting - len(waiters)} more", []))
+    holders = [f"{one}, for {duration(one.seconds)}" for one in lock.holders]
+    return f"{lock.name}  held by {', '.join(holders) or 'nobody'}", waiters
+
+
+def _lines(text: str, branches: Sequence[Branch]) -> Iterator[str]:
+    yield printable(text)
+    for position, branch in enumerate(branches, 1):
+        is_last = position == len(branches)
+        first, *rest = _lines(*branch)
+        yield f"{'└─' if is_last else '├─'} {first}"
+        for line in rest:
+            yield f"{'  ' if is_last else '│ '} {line}"
+
+
+async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[Lock]:
+    """Ask about everything of that kind that somebody holds, or waits for."""
+    import anyio
+
+    resources = await cluster.resources(prefix=prefix, timeout=timeout_s)
+    wanted = [
+        one for one in resources if one.type_name in KINDS and one.sessions and not one.broken
+    ]
+    found: dict[str, Lock] = {}
+
+    async def ask(info: ResourceInfo) -> None:
+        from folkmoot.core.errors import ResourceDeleted
+
+        resource = cluster.client.resource(
+            info.name, info.type_name, info.type_version, info.config
+        )
+        try:
+            answer, _ = await resource.query("describe", timeout=timeout_s)
+        except ResourceDeleted:
+            return  # meanwhile
+        lock = lock_of(info.name, info.type_name, answer)
+        if lock.holders or lock.waiting:
+            found[info.name] = lock
+
+    for start in range(0, len(wanted), AT_ONCE):
+        async with anyio.create_task_group() as group:
+            for info in wanted[start : start + AT_ONCE]:
+                group.start_soon(ask, info)
+    return [found[name] for name in sorted(found)]
+
+
+async def gather_tasks(cluster: Cluster, timeout_s: float) -> list[Task]:
+    """Ask which tasks hold something while they wait."""
+    from folkmoot.core.state.resource_directory import Directory
+
+    rows, _ = await cluster.client.directory.query(Directory.blocked_tasks, timeout=timeout_s)
+    return [Task(session, client, waits, holds) for session, client, waits, holds in rows]

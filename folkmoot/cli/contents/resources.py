@@ -1,0 +1,270 @@
+"""`ls`, `inspect`, `explain`, `unlock` and `resource delete`: the resources, and all about one."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME
+from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, Options
+from folkmoot.views.units import duration
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster, ResourceInfo
+
+
+@click.command(cls=CliCommand)
+@click.argument("prefix", default="", type=NAME)
+@click.pass_obj
+def ls(options: Options, prefix: str) -> int:
+    """List resources whose names start with PREFIX.
+
+    Columns: name, type, id, sessions, and the error if the resource is broken. A resource is
+    broken if its state machine failed. `folkmoot resource delete NAME` frees the name.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found = await cluster.resources(prefix=prefix, timeout=options.timeout)
+        rows = [
+            {
+                "name": one.name,
+                "type": one.type_name,
+                "id": one.id,
+                "sessions": one.sessions,
+                "broken": one.broken,
+            }
+            for one in found
+        ]
+        columns = {"name": "name", "type": "type", "id": "id", "sessions": "open in sessions"}
+        if not options.out.is_terminal or any(one.broken for one in found):
+            columns["broken"] = "broken"
+        options.out.table(rows, columns, right=["id", "sessions"], empty="There is nothing yet.")
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def unlock(options: Options, name: str) -> int:
+    """Force the release of the lock NAME, or remove the leader of the election NAME.
+
+    Prints the revoked fencing tokens. The next waiter gets the lock immediately. The old holder
+    may keep running until it is notified, so only fencing protects shared data. Exits with 1 if
+    the lock is free.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        tokens: list[int] = []
+        info = await look_up(cluster, name, options.timeout)
+        if info is not None and info.type_name == "election":
+            leader = await cluster.election(name).leader(timeout=options.timeout)
+            if leader is not None and await cluster.election(name).evict(leader.number):
+                tokens = [leader.token]
+        elif info is not None and info.type_name in ("read_write_lock", "semaphore"):
+            shared: Any = getattr(cluster, info.type_name)(name)
+            holders = (await shared.describe(timeout=options.timeout)).holders
+            for holder in holders:
+                if await shared.evict(holder.token):
+                    tokens.append(holder.token)
+                    options.applied = "maybe"
+        elif info is not None:
+            token = await cluster.lock(name).break_lock(timeout=options.timeout)
+            tokens = [] if token is None else [token]
+        if not tokens:
+            raise Absent(f"the lock {name!r} is free")
+        options.applied = "yes"
+        for one in tokens:
+            options.out.show({"name": name, "token": one}, str(one))
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def inspect(options: Options, name: str) -> int:
+    """Show the state of the resource NAME: its holder or value, waiters and watchers.
+
+    Piped output has one name and value per line. Exits with 1 if the resource does not exist.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        info = await look_up(cluster, name, options.timeout)
+        if info is None:
+            raise Absent(f"there is no resource {name!r}")
+        data = {
+            "name": info.name,
+            "type": info.type_name,
+            "id": info.id,
+            "sessions": info.sessions,
+            "config": dict(info.config),
+            "broken": info.broken,
+            "description": None if info.broken else await describe(cluster, info, options.timeout),
+        }
+        if options.json:
+            options.out.show(data)
+        else:
+            for label, value in for_people(data) if options.out.is_terminal else flat(data):
+                options.out.field(label, value)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.option("--token", type=int, help="Show only how the grant with this fencing token ended.")
+@click.pass_obj
+def explain(options: Options, name: str, token: int | None) -> int:
+    """Show the recent history of the resource NAME, such as why a holder lost a lock.
+
+    For a queue, only items of lost workers are recorded. Piped columns: time, event, client,
+    token, description. Exits with 1 if there is no record of NAME, or of the end of the grant
+    with TOKEN.
+    """
+    import attrs
+
+    from folkmoot.api.explanation import clock
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found = await cluster.explain(name, timeout=options.timeout)
+        if found.type is None and not found.happenings:
+            raise Absent(f"there is no resource {name!r}, and no history for that name")
+        if token is not None:
+            why = found.why(token)
+            if why is None:
+                raise Absent(
+                    f"there is no record that a grant of {name!r} with token {token} ended"
+                )
+            options.out.show({"name": name, "token": token, "why": why}, why)
+        elif options.json:
+            options.out.show(attrs.asdict(found))
+        elif options.out.is_terminal:
+            options.out.line(found.title)
+            for one in found.happenings:
+                options.out.paragraph(clock(one.time), one.text)
+        else:
+            for one in found.happenings:
+                fields = (clock(one.time), one.what, one.client, one.token or "", one.text)
+                options.out.event({}, fields)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.group(cls=CliGroup)
+def resource() -> None:
+    """List or delete resources."""
+
+
+resource.add_command(ls, "list")
+
+
+@resource.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def delete(options: Options, name: str) -> int:
+    """Delete the resource NAME and its contents.
+
+    Its clients are notified: holders lose their locks, and watches end. Exits with 1 if the
+    resource does not exist.
+
+    After you delete a held lock, another client can acquire the same name immediately. The old
+    holder may keep running until it is notified, so only fencing protects shared data.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        if not await cluster.delete(name, timeout=options.timeout):
+            raise Absent(f"there is no resource {name!r}")
+        options.applied = "yes"
+        options.out.show({"deleted": name}, f"deleted {name}" if options.out.is_terminal else "")
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+async def tell_if_absent(cluster: Cluster, options: Options, kind: str, name: str) -> None:
+    """Say so if there is no resource of that name: it answers like an empty one, which ceases to
+    exist once it is not used; but the name may be mistyped."""
+    if await look_up(cluster, name, options.timeout) is None:
+        options.notice(f"there is no {kind} {name!r}")
+
+
+async def look_up(cluster: Cluster, name: str, timeout_s: float) -> ResourceInfo | None:
+    """Find one resource, however many have names that begin like its own."""
+    from folkmoot.api.cluster import ResourceInfo
+    from folkmoot.core.state.resource_directory import Directory
+
+    row, _ = await cluster.client.directory.query(Directory.find, name, timeout=timeout_s)
+    return None if row is None else ResourceInfo(*row)
+
+
+async def describe(cluster: Cluster, info: ResourceInfo, timeout_s: float) -> Any:
+    """What the resource says of itself; None for a user's own type that says nothing."""
+    import attrs
+
+    import folkmoot
+    from folkmoot.core.errors import BadCommand, FolkmootError
+    from folkmoot.primitives import proxy_name
+
+    resource = cluster.client.resource(info.name, info.type_name, info.type_version, info.config)
+    if _is_built_in(info.type_name):
+        proxy = getattr(folkmoot, proxy_name(info.type_name))(resource)
+        with contextlib.suppress(FolkmootError):  # an election's value may be of another codec
+            found = await proxy.describe(timeout=timeout_s)
+            return attrs.asdict(found) if attrs.has(type(found)) else found
+    try:
+        answer, _ = await resource.query("describe", timeout=timeout_s)
+    except BadCommand:
+        return None
+    return answer
+
+
+def for_people(data: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
+    """The same as `flat`, but short names, and how long ago it was in place of log times."""
+    is_ours = _is_built_in(data["type"]) and isinstance(data["description"], Mapping)
+    now = data["description"].get("time") if is_ours else None
+    if is_ours and data["type"] == "queue":
+        # Labelled only here: programs and scripts rely on the positions.
+        workers = [
+            {"session": session, "client": client, "item": item}
+            for session, client, item in data["description"]["delivered_to"]
+        ]
+        data = {**data, "description": {**data["description"], "delivered_to": workers}}
+    for label, value in flat(data):
+        is_time = label.endswith(".since") and ".value." not in label  # a leader's has any keys
+        if now is not None and is_time and isinstance(value, float | int):
+            value = f"at least {duration(max(0.0, now - value))} ago"  # `now` may have passed
+        if now is None or label != "description.time":
+            yield label.removeprefix("description."), value
+
+
+def flat(data: object, label: str = "") -> Iterator[tuple[str, object]]:
+    """The leaves of nested data, each with the path to it: "description.holder.0"."""
+    if isinstance(data, Mapping) and data:
+        for key, value in data.items():
+            yield from flat(value, f"{label}.{key}" if label else str(key))
+    elif isinstance(data, list | tuple) and data:
+        for position, value in enumerate(data):
+            yield from flat(value, f"{label}.{position}")
+    else:
+        yield label, data
+
+
+def _is_built_in(type_name: str) -> bool:
+    """Whether `Cluster` has a method of that name, whose proxy knows what the answers mean."""
+    from folkmoot.primitives import BUILTIN_MACHINES
+
+    return any(machine.type_name == type_name for machine in BUILTIN_MACHINES)

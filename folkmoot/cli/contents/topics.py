@@ -1,0 +1,141 @@
+"""`pub` and `sub`: topics from a shell."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME, Whole
+from folkmoot.cli.common.data_options import codec_option, type_option, value_of
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.contents.resources import tell_if_absent
+from folkmoot.core.errors import PermissionDenied
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.values import Codec, Type, TypedValues
+    from folkmoot.primitives.messaging.topic import Topic, TopicItem
+
+
+@click.command(cls=DataCommand)
+@type_option
+@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@codec_option
+@click.argument("topic", type=NAME)
+@click.argument("message")
+@click.pass_obj
+def pub(
+    options: Options, type_: Type | None, raw: bool, codec: Codec | None, topic: str, message: str
+) -> int:
+    """Publish MESSAGE and print the revision. A MESSAGE of "-" reads standard input.
+
+    MESSAGE gets the type of the topic's latest message, or is a string if there is none. Write
+    objects as JSON. Use --type to choose another type.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    typed = value_of(message)
+
+    async def use(cluster: Cluster) -> int:
+        target: Topic[Any] = cluster.topic(topic, codec="bytes")
+        content: object = typed
+        doubt = ""
+        if not raw:
+            values = await _values_of(cluster, target, options, codec)
+            content = values.parse(typed, type_)
+            doubt = "" if type_ or values.known else values.doubt(typed, content)
+            target = cluster.topic(topic, codec=values.codec)
+        revision = await target.publish(content, timeout=options.timeout)
+        options.applied = "yes"
+        if doubt:
+            options.notice(f"the message is {doubt}")
+        options.out.revision({"topic": topic, "revision": revision})
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+async def _values_of(
+    cluster: Cluster, topic: Topic[bytes], options: Options, codec: str | None
+) -> TypedValues:
+    """Look at the newest message, to learn how they are written."""
+    from folkmoot.cli.common.encoding import typed_values
+    from folkmoot.primitives.messaging.topic import Message
+
+    samples = []
+    with suppress(PermissionDenied):  # it may have the right to publish only
+        if newest := (await topic.describe(timeout=options.timeout)).newest:
+            async with topic.subscribe(since=newest - 1) as messages:
+                item = await anext(messages)
+                samples = [item.value] if isinstance(item, Message) else []
+    return await typed_values(cluster, "topic", topic.name, samples, codec, options.timeout)
+
+
+@click.command(cls=DataCommand)
+@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@codec_option
+@click.option(
+    "--since",
+    type=Whole(min=0),
+    metavar="REVISION",
+    help="Replay retained messages after this revision; 0 replays all of them.",
+)
+@click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many messages.")
+@click.argument("topic", type=NAME)
+@click.pass_obj
+def sub(
+    options: Options,
+    raw: bool,
+    codec: Codec | None,
+    since: int | None,
+    count: int | None,
+    topic: str,
+) -> int:
+    """Print a topic's messages until Ctrl-C, in order and exactly once.
+
+    Piped columns: revision, message. If missed messages are no longer retained: revision,
+    "resync".
+    """
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.encoding import typed_values
+    from folkmoot.primitives.messaging.topic import Message
+
+    async def use(cluster: Cluster) -> int:
+        told, explicit = 0, "bytes" if raw else codec
+        found = cluster.topic(topic, codec="bytes")
+        values = await _values_of(cluster, found, options, explicit)
+        if not values.known:
+            await tell_if_absent(cluster, options, "topic", topic)
+        async with found.subscribe(since=since) as messages:
+            async for message in messages:
+                if not values.known and isinstance(message, Message):  # it recorded the codec
+                    seen = [message.value]
+                    values = await typed_values(cluster, "topic", topic, seen, explicit, None)
+                told += tell_message(options, message, values.read)
+                if told == count:
+                    break
+        return ExitCode.OK
+
+    return with_cluster(options, use, is_stream=True)
+
+
+def tell_message(
+    options: Options, message: TopicItem[bytes], read: Callable[[bytes], object]
+) -> bool:
+    """Print one message; say whether it was one, and no Resync."""
+    from folkmoot.primitives.messaging.topic import Message
+
+    out, revision = options.out, message.revision
+    if not isinstance(message, Message):
+        out.event({"revision": revision, "event": "resync"}, (revision, "resync"))
+        return False
+    value = read(message.value)
+    if out.is_terminal:
+        out.value(value)
+    else:
+        out.event({"revision": revision, "event": "message", "value": value}, (revision, value))
+    return True

@@ -1,0 +1,178 @@
+"""`export` and `import`: copy data between a cluster and a file."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME
+from folkmoot.cli.common.data_options import codec_option, kind_option, with_adapter
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.core.errors import UsageError
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.contents.adapter_base import Adapter
+    from folkmoot.cli.contents.export_format import Section
+    from folkmoot.cli.contents.importing import Import
+
+
+@click.command(cls=CliCommand)
+@click.option(
+    "--prefix",
+    "prefixes",
+    multiple=True,
+    type=NAME,
+    metavar="TEXT",
+    help="Export resources whose names have this prefix. Can be repeated.",
+)
+@click.option("--all", "everything", is_flag=True, help="Export every resource that you can read.")
+@click.option(
+    "-o",
+    "--output",
+    default="-",
+    type=click.Path(dir_okay=False, allow_dash=True, readable=False),
+    help="Write to this file, replacing it only on success.  [default: standard output]",
+)
+@click.argument("names", metavar="[NAME]...", type=NAME, nargs=-1)
+@click.pass_obj
+def export(
+    options: Options,
+    prefixes: tuple[str, ...],
+    everything: bool,
+    output: str,
+    names: tuple[str, ...],
+) -> int:
+    """Write data primitives as JSON Lines, with their codecs, settings and TTLs.
+
+    \b
+    folkmoot export flags limits -o config.jsonl
+    folkmoot export --prefix shop/ | gzip > shop.jsonl.gz
+
+    Queues, topics, coordination primitives, custom machines and session-owned keys are skipped
+    and reported. Concurrent changes may or may not appear. For a complete, consistent backup,
+    use `snapshot save`.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.progress_bar import progress
+    from folkmoot.cli.contents.export import Export, open_output, select
+
+    if not (names or prefixes or everything):
+        raise click.UsageError("name the resources to export, or pass --prefix or --all")
+
+    async def use(cluster: Cluster) -> int:
+        resources = await select(cluster, names, [""] if everything else prefixes, options.timeout)
+        with open_output(output) as file, progress(options, "exporting", 0, "entries") as bar:
+            job = Export(file, bar.update)
+            await job.write(cluster, resources, options.timeout)
+        for one in job.skipped:
+            options.notice(f"skipped {one['skipped']}: {one['reason']}")
+        if output != "-":
+            _summarize(options, job.sections, skipped=job.skipped)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command("import", cls=CliCommand)
+@click.option(
+    "--into",
+    type=NAME,
+    metavar="NAME",
+    help="The map for a plain object, or a new name for an export's only resource.",
+)
+@kind_option
+@codec_option
+@click.option("--dry-run", is_flag=True, help="Validate and list the contents without writing.")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
+@click.pass_obj
+def import_(
+    options: Options,
+    into: str | None,
+    kind: str | None,
+    codec: str | None,
+    dry_run: bool,
+    file: str,
+) -> int:
+    """Load an export, or a plain JSON or TOML object. A FILE of "-" reads standard input.
+
+    \b
+    folkmoot import config.jsonl --dry-run
+    folkmoot import flags.toml --into flags
+
+    The whole file is validated before anything is written. Keys in the file are overwritten and
+    other keys are kept. Lists, values and counters are replaced, and ID generators only move
+    forward. If an import is interrupted, run it again.
+    """
+    from folkmoot.cli.common.progress_bar import progress
+    from folkmoot.cli.contents.export_format import HEADER
+    from folkmoot.cli.contents.import_source import Source, json_members, toml_members
+    from folkmoot.cli.contents.import_spool import open_spool
+    from folkmoot.cli.contents.importing import Import, plain_section
+
+    targets: list[Section] = []
+
+    async def find_target(target: Adapter) -> None:
+        targets.append(await plain_section(target, codec))
+
+    # The file is read with no session open, because a slow pipe would let one expire.
+    with open_spool() as spool, click.open_file(file, "rb") as stream:
+        job = Import(spool)
+        with progress(options, "validating", 0 if file == "-" else os.path.getsize(file)) as bar:
+            source = Source(stream, bar.update)
+            if not (head := source.peek(256)):
+                raise UsageError("the input is empty: check the command that produced it")
+            if HEADER.match(head):
+                if kind or codec:
+                    raise UsageError(
+                        "an export names its types and codecs: omit --kind and --codec"
+                    )
+                job.read_export(source)
+                if into is not None:
+                    job.rename(into)
+            elif into is None:
+                raise UsageError(
+                    f"line {source.line}: this is not the start of an export: to load a JSON or "
+                    "TOML object into a map, pass --into NAME"
+                )
+            elif code := with_adapter(options, into, kind, find_target):
+                return code
+            else:
+                is_json = head[0] == "{" or file.lower().endswith((".json", ".jsonl"))
+                job.read_object(targets[0], (json_members if is_json else toml_members)(source))
+        return _apply(options, job, dry_run)
+
+
+def _apply(options: Options, job: Import, dry_run: bool) -> int:
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.progress_bar import progress
+
+    async def use(cluster: Cluster) -> int:
+        await job.check(cluster, options.timeout)
+        if dry_run:
+            options.notice("dry run: the file is valid, and nothing was written")
+        else:
+            try:
+                with progress(options, "importing", job.count, "entries") as bar:
+                    await job.write(cluster, options.timeout, bar.update)
+            except BaseException:
+                options.applied = "maybe" if job.has_written else "no"
+                options.notice("the import is incomplete; it is safe to run it again")
+                raise
+            options.applied = "yes"
+        _summarize(options, job.sections, dry_run=dry_run)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+def _summarize(options: Options, sections: list[Section], **more: object) -> None:
+    rows = [section.summary() for section in sections]
+    if options.json:
+        options.out.show({"resources": rows, **more})
+    else:
+        columns = {"name": "name", "type": "type", "entries": "entries"}
+        options.out.table(rows, columns, right=["entries"], empty="There are no data primitives.")

@@ -1,0 +1,99 @@
+"""`watch`: stream the changes of a data primitive."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.data_options import (
+    codec_option,
+    kind_option,
+    name_argument,
+    prefix_option,
+    raw_option,
+    with_adapter,
+)
+from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.contents.resources import tell_if_absent
+
+if TYPE_CHECKING:
+    from folkmoot.cli.common.output import Output
+    from folkmoot.cli.common.values import Codec
+    from folkmoot.cli.contents.adapter_base import Adapter, Event
+
+_Read = Callable[[bytes | None], object]
+
+
+@click.command(cls=DataCommand)
+@prefix_option
+@click.option("--initial", is_flag=True, help="Print the current contents first.")
+@click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many events.")
+@raw_option
+@codec_option
+@kind_option
+@name_argument
+@click.pass_obj
+def watch(
+    options: Options,
+    prefix: str,
+    initial: bool,
+    count: int | None,
+    raw: bool,
+    codec: Codec | None,
+    kind: str | None,
+    map_name: str,
+) -> int:
+    """Stream every change to a data primitive until Ctrl-C.
+
+    \b
+    Piped output:
+      revision  set or inserted      key  value
+      revision  removed or expired   key  previous value
+      revision  resync               followed by a "state" line for each key
+
+    A resource that does not exist is watched as a map unless you pass --kind.
+    """
+    from folkmoot.cli.common.values import SAMPLES, TypedValues
+    from folkmoot.primitives.watching.watch import Resync
+
+    async def use(target: Adapter) -> None:
+        values = TypedValues("", "bytes") if raw else await target.values(codec)
+        if not values.known:
+            await tell_if_absent(target.cluster, options, target.type_name, map_name)
+        printed = 0
+        async with target.watch(prefix, initial) as changes:
+            async for change in changes:
+                events = target.events(change)
+                if not (raw or values.known):  # the first write records the codec
+                    seen = [one.value or one.old or b"" for one in events[:SAMPLES]]
+                    values = await target.values(codec, seen)
+                if isinstance(change, Resync):
+                    _show_state(options.out, target, change.revision, events, values.read)
+                else:
+                    _show_events(options.out, change.revision, events, values.read)
+                printed += 1
+                if printed == count:
+                    break
+
+    return with_adapter(options, map_name, kind, use, is_stream=True)
+
+
+def _show_events(out: Output, revision: int, events: list[Event], read: _Read) -> None:
+    for name, key, value, old in events:
+        shown = {} if value is None else {"value": read(value)}
+        data = {"revision": revision, "event": name, "key": key, **shown, "old": read(old)}
+        out.event(data, (revision, name, key, data.get("value", data["old"])))
+
+
+def _show_state(
+    out: Output, target: Adapter, revision: int, events: list[Event], read: _Read
+) -> None:
+    if out.as_json:
+        items = target.collect((one.key, read(one.value)) for one in events)
+        out.event({"revision": revision, "event": "resync", "items": items}, ())
+    else:
+        out.event({}, (revision, "resync", len(events)))
+        _show_events(out, revision, events, read)

@@ -1,0 +1,329 @@
+"""`folkmoot lock NAME -- CMD`, and `semaphore` and `elect`: a command under a grant.
+
+The command is ended before another session can have the grant, as far as a process that may be
+paused at any moment can know: the client's local deadline lies `grace` (and a margin for drifting
+clocks) before the moment at which the cluster may pass the grant on, so there is time for SIGTERM
+first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME, SECONDS, Number
+from folkmoot.cli.common.options import URL_VARIABLE, GuardCommand, Options
+from folkmoot.core.errors import FolkmootError, LeadershipLost
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.running import Signals
+    from folkmoot.core.config import ClientConfig
+    from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+
+DRIFT_MARGIN = 0.1
+"""Part of the session's timeout that is kept for clock drift and scheduling, besides the grace."""
+GRACE_SHARE_MAX = 0.4
+"""The grace may take no more of the session's timeout than this."""
+CONNECT_S = 2.0
+"""So long a server may take to answer, even where --timeout is less: 0 asks whether it is free."""
+
+_seconds = SECONDS
+command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+session_option = click.option(
+    "--session-timeout",
+    type=_seconds,
+    default=10.0,
+    metavar="SECONDS",
+    help="Lose the grant after this long without contact.  [default 10]",
+)
+grace_option = click.option(
+    "--grace",
+    type=Number(min=0),
+    default=2.0,
+    metavar="SECONDS",
+    help="Time from SIGTERM to SIGKILL if the grant is lost.  [default 2]",
+)
+stop_option = click.option(
+    "--stop-timeout",
+    type=Number(min=0),
+    default=5.0,
+    metavar="SECONDS",
+    help="Time from SIGTERM to SIGKILL on shutdown.  [default 5]",
+)
+timeout_option = click.option(
+    "--timeout",
+    "wait",
+    type=Number(min=0),
+    metavar="SECONDS",
+    help="Maximum time to wait for the grant.  [default: no limit]",
+)
+
+
+@click.command(cls=GuardCommand)
+@click.option("--read", "side", flag_value="read", help="Acquire a read-write lock in shared mode.")
+@click.option(
+    "--write", "side", flag_value="write", help="Acquire a read-write lock in exclusive mode."
+)
+@timeout_option
+@session_option
+@grace_option
+@stop_option
+@click.argument("name", type=NAME)
+@command_argument
+@click.pass_obj
+def lock(
+    options: Options,
+    side: str | None,
+    wait: float | None,
+    session_timeout: float,
+    grace: float,
+    stop_timeout: float,
+    name: str,
+    command: tuple[str, ...],
+) -> int:
+    """Run a command while holding the lock NAME, and return its exit code.
+
+    \b
+    folkmoot lock nightly -- ./report.sh
+    folkmoot lock nightly --timeout 5 -- ./report.sh --all
+    folkmoot lock site --read -- ./serve.sh        (and --write for maintenance)
+
+    The command gets the fencing token in FOLKMOOT_TOKEN and the lock name in FOLKMOOT_LOCK. It
+    runs in a separate process group, receives forwarded signals, and is terminated if the lock
+    is lost. SIGTERM stops the command and releases the lock.
+
+    \b
+    Other exit codes:
+    75   timed out waiting for the lock; the command did not run
+    79   the lock was lost; the command was terminated
+    126  the command is not executable
+    127  the command was not found
+    """
+
+    def hold(cluster: Cluster) -> Guarded[Grant]:
+        if side is None:
+            return cluster.lock(name).hold(timeout=wait)
+        shared = cluster.read_write_lock(name)
+        return shared.read(timeout=wait) if side == "read" else shared.write(timeout=wait)
+
+    times = Times(session_timeout, grace, stop_timeout)
+    guarded = _while_held(
+        options,
+        wait,
+        {"FOLKMOOT_LOCK": name},
+        hold,
+    )
+    return run_under(options, command, times, guarded, wait)
+
+
+@click.command(cls=GuardCommand)
+@click.option(
+    "-n",
+    "--permits",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Number of permits, if this creates the semaphore.  [default 1]",
+)
+@timeout_option
+@session_option
+@grace_option
+@stop_option
+@click.argument("name", type=NAME)
+@command_argument
+@click.pass_obj
+def semaphore(
+    options: Options,
+    permits: int | None,
+    wait: float | None,
+    session_timeout: float,
+    grace: float,
+    stop_timeout: float,
+    name: str,
+    command: tuple[str, ...],
+) -> int:
+    """Run a command while holding a permit of the semaphore NAME, and return its exit code.
+
+    \b
+    folkmoot semaphore encoders -n 3 -- ./encode.sh film.mkv
+
+    In this example, at most three commands run at once across all hosts. The command gets the
+    semaphore name in FOLKMOOT_SEMAPHORE. Signals and exit codes work as for `folkmoot lock`.
+    """
+
+    times = Times(session_timeout, grace, stop_timeout)
+    guarded = _while_held(
+        options,
+        wait,
+        {"FOLKMOOT_SEMAPHORE": name},
+        lambda cluster: cluster.semaphore(name, permits=permits).hold(timeout=wait),
+    )
+    return run_under(options, command, times, guarded, wait)
+
+
+@click.command(cls=GuardCommand)
+@timeout_option
+@click.option("--value", default="", metavar="TEXT", help="Value to publish while leader.")
+@click.option(
+    "--once", is_flag=True, help="Exit with 79 if leadership is lost, instead of campaigning again."
+)
+@session_option
+@grace_option
+@stop_option
+@click.argument("name", type=NAME)
+@command_argument
+@click.pass_obj
+def elect(
+    options: Options,
+    wait: float | None,
+    value: str,
+    once: bool,
+    session_timeout: float,
+    grace: float,
+    stop_timeout: float,
+    name: str,
+    command: tuple[str, ...],
+) -> int:
+    """Run a command as the leader of the election NAME.
+
+    \b
+    folkmoot elect scheduler -- ./scheduler
+
+    If leadership is lost, the command is terminated, and restarted after re-election. When the
+    command exits, Folkmoot resigns and returns its exit code. The command gets the fencing token
+    in FOLKMOOT_TOKEN and the election name in FOLKMOOT_ELECTION.
+    """
+
+    times = Times(session_timeout, grace, stop_timeout)
+
+    async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        from folkmoot.cli.common.retries import ReportingRetry
+
+        retry = ReportingRetry(cluster, options)
+        while True:
+            try:
+                async with cluster.election(name).lead(value=value, timeout=wait) as term:
+                    retry.succeeded()
+                    return await run({"FOLKMOOT_ELECTION": name, "FOLKMOOT_TOKEN": str(term.token)})
+            except LeadershipLost as lost:
+                if once or signals.told_to_end:
+                    raise
+                options.notice(f"{lost}; the command will restart after re-election")
+            except FolkmootError as error:
+                if wait is not None:
+                    raise
+                await retry.after(error)
+
+    return run_under(options, command, times, guarded, wait)
+
+
+Run = Callable[[dict[str, str]], Awaitable[int]]
+"""Runs the command, with these variables in its environment, to its end."""
+
+
+def _while_held(
+    options: Options,
+    wait: float | None,
+    variables: dict[str, str],
+    hold: Callable[[Cluster], Guarded[Grant]],
+) -> Callable[[Cluster, Run, Signals], Awaitable[int]]:
+    """Return what runs a command under what `hold` returns; lost while it waits, it waits again."""
+
+    async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        from folkmoot.cli.common.retries import ReportingRetry
+
+        retry = ReportingRetry(cluster, options, is_established=False)
+        while True:
+            try:
+                async with hold(cluster) as held:
+                    return await run({**variables, "FOLKMOOT_TOKEN": str(held.token)})
+            except FolkmootError as error:
+                if wait is not None:
+                    raise
+                await retry.after(error)
+
+    return guarded
+
+
+def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) -> ClientConfig:
+    """Make the local deadline lie so early that the grace still fits in before the cluster's.
+
+    Raises ConfigError when the grace is too large a part of the session's timeout.
+    """
+    import attrs
+
+    from folkmoot.core.errors import ConfigError
+
+    share = grace_s / session_timeout_s
+    if share > GRACE_SHARE_MAX:
+        raise ConfigError(
+            f"--grace {grace_s:g} is too long for --session-timeout {session_timeout_s:g}: it "
+            f"must be at most {GRACE_SHARE_MAX * session_timeout_s:g}"
+        )
+    return attrs.evolve(
+        base, session_timeout_s=session_timeout_s, drift_margin=DRIFT_MARGIN + share
+    )
+
+
+class Times(NamedTuple):
+    """The time limits of a command, in seconds: see the options."""
+
+    session_timeout_s: float
+    grace_s: float
+    stop_timeout_s: float
+
+
+def grace_within(options: Options, times: Times, granted_s: float) -> float:
+    """Return the grace that fits into the session's timeout, which servers may have shortened."""
+    if granted_s >= round(times.session_timeout_s, 3):
+        return times.grace_s
+    grace_s = times.grace_s * granted_s / times.session_timeout_s
+    options.notice(
+        f"the servers allow sessions of {granted_s:g} s (limits.session_timeout_max_s), so the "
+        f"grace is {grace_s:g} s"
+    )
+    return grace_s
+
+
+def run_under(
+    options: Options,
+    command: tuple[str, ...],
+    times: Times,
+    guarded: Callable[[Cluster, Run, Signals], Awaitable[int]],
+    wait_s: float | None,
+    *,
+    in_front: bool = True,
+) -> int:
+    """Connect, and have `guarded` run the command under what it obtains.
+
+    Not `in_front`, the command has the terminal only once it asks for it: Ctrl-C is for us.
+    """
+    from folkmoot.cli.common import running
+    from folkmoot.cli.common.blocked_output import STDERR, written_by_thread
+    from folkmoot.cli.common.connect import connected
+    from folkmoot.cli.jobs import child
+
+    child.find(command)
+    config = client_config(options.load().client, times.session_timeout_s, times.grace_s)
+
+    async def main(signals: Signals) -> int:
+        async def run(variables: dict[str, str]) -> int:
+            grace_s = grace_within(options, times, cluster.client.core.signs.timeout_s)
+            return await child.run_guarded(
+                command,
+                {**variables, URL_VARIABLE: options.url},
+                signals,
+                grace_s=grace_s,
+                stop_timeout_s=times.stop_timeout_s,
+                in_front=in_front,
+            )
+
+        within_s = None if wait_s is None else max(wait_s, CONNECT_S)
+        async with connected(options, config, within_s) as cluster:
+            return await guarded(cluster, run, signals)
+
+    # The loop ends the command when the grant is lost: it must never wait.
+    with written_by_thread(STDERR):
+        return running.run(main)

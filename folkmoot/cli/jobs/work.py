@@ -1,0 +1,567 @@
+"""`queue`, `cron`, `group` and `latch`: work for many processes, from a shell."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME, SECONDS, Number, Whole
+from folkmoot.cli.common.data_options import codec_option, type_option, value_of
+from folkmoot.cli.common.exits import Absent, ExitCode, NotExecutable, TooLong
+from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
+from folkmoot.cli.contents.resources import tell_if_absent
+from folkmoot.cli.jobs.lock_and_elect import (
+    Run,
+    Times,
+    command_argument,
+    grace_option,
+    run_under,
+    session_option,
+    stop_option,
+    timeout_option,
+)
+from folkmoot.core.errors import (
+    FolkmootError,
+    OperationTimeout,
+    PermissionDenied,
+    TaskLost,
+    TaskTimeout,
+    UsageError,
+)
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.running import Signals
+    from folkmoot.cli.common.values import Codec, Type, TypedValues
+    from folkmoot.primitives.messaging.queue import Queue, QueueItem, Task
+
+
+@click.group(cls=CliGroup)
+def queue() -> None:
+    """Add, process and inspect queue items."""
+
+
+@queue.command(cls=DataCommand)
+@type_option
+@codec_option
+@click.option(
+    "--priority", type=int, default=0, metavar="N", help="Higher priorities are delivered first."
+)
+@click.option(
+    "--delay", type=SECONDS, metavar="SECONDS", help="Delay delivery by this many seconds."
+)
+@click.option(
+    "--key", default="", metavar="TEXT", help="Items with the same key are processed one at a time."
+)
+@click.option(
+    "--size", type=Whole(1), metavar="N", help="Maximum items, if this creates the queue."
+)
+@click.option(
+    "--attempts",
+    type=Whole(0),
+    metavar="N",
+    help="Maximum deliveries per item, if this creates the queue.",
+)
+@click.argument("name", type=NAME)
+@click.argument("value")
+@click.pass_obj
+def put(
+    options: Options,
+    type_: Type | None,
+    codec: Codec | None,
+    priority: int,
+    delay: float | None,
+    key: str,
+    size: int | None,
+    attempts: int | None,
+    name: str,
+    value: str,
+) -> int:
+    """Add VALUE to a queue and print the item id.
+
+    A VALUE of "-" reads standard input. VALUE gets the type of the waiting items, or is a string
+    if the queue is empty. Write objects as JSON. Use --type to choose another type.
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    typed = value_of(value)
+
+    async def use(cluster: Cluster) -> int:
+        values = await _values_of(cluster, options, name, codec, size, attempts)
+        content = values.parse(typed, type_)
+        target: Queue[Any] = cluster.queue(name, codec=values.codec, size=size, attempts=attempts)
+        item = await target.put(
+            content, priority=priority, delay=delay, key=key, timeout=options.timeout
+        )
+        options.applied = "yes"
+        doubt = "" if type_ else values.doubt(typed, content)
+        if doubt:
+            options.notice(f"the item is {doubt}")
+        options.out.revision({"queue": name, "revision": item})
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+async def _values_of(
+    cluster: Cluster,
+    options: Options,
+    name: str,
+    codec: Codec | None,
+    size: int | None = None,
+    attempts: int | None = None,
+) -> TypedValues:
+    """Look at the items that wait, to learn how they are written."""
+    from folkmoot.cli.common.encoding import typed_values
+    from folkmoot.cli.common.values import SAMPLES
+
+    there = []
+    with suppress(PermissionDenied):  # it may have the right to publish only
+        items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
+        there = await items.next(SAMPLES, timeout=options.timeout)
+    samples = [one.value for one in there]
+    return await typed_values(cluster, "queue", name, samples, codec, options.timeout)
+
+
+@queue.command(cls=GuardCommand)
+@codec_option
+@click.option("--once", is_flag=True, help="Process one item and return the command's exit code.")
+@click.option(
+    "--retry-delay",
+    type=Number(min=0),
+    default=1.0,
+    metavar="SECONDS",
+    help="Delay before a failed item is retried; doubles each time.  [default 1]",
+)
+@timeout_option
+@session_option
+@grace_option
+@stop_option
+@click.argument("name", type=NAME)
+@command_argument
+@click.pass_obj
+def work(
+    options: Options,
+    codec: Codec | None,
+    once: bool,
+    retry_delay: float,
+    wait: float | None,
+    session_timeout: float,
+    grace: float,
+    stop_timeout: float,
+    name: str,
+    command: tuple[str, ...],
+) -> int:
+    """Run a command for each item in the queue NAME.
+
+    \b
+    folkmoot queue work films -- sh -c 'encode "$FOLKMOOT_VALUE"'
+
+    Items are processed one at a time. The command gets the item in FOLKMOOT_VALUE: strings
+    unchanged, other values as JSON. Exit code 0 acknowledges the item. Otherwise it is
+    redelivered, possibly to another worker.
+
+    With --timeout, the worker exits after that long without an item. Items are decoded as
+    msgpack, the library default, unless you pass --codec.
+    """
+
+    async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        items = cluster.queue(name, codec="bytes", retry_delay=retry_delay)
+        if codec is None:
+            await _check_is_msgpack(cluster, options, name)
+        code = int(ExitCode.OK)
+        while not signals.told_to_end:
+            try:
+                task = await _next_task(cluster, items, options, wait)
+            except TaskTimeout:
+                if once:
+                    raise
+                return ExitCode.OK
+            try:
+                async with task:
+                    chosen = codec or await _recorded_codec(cluster, name)
+                    code = await _run_for(task, run, options, name, chosen)
+                    if code and signals.told_to_end:
+                        await task.put_back()
+                        options.notice(f"item {task.id} was put back")
+                        return code
+                    if code:
+                        await task.fail(reason=f"exit code {code}")
+            except TaskLost as lost:
+                if once:
+                    raise
+                options.notice(f"{lost}; another worker gets it")
+                continue
+            if once:
+                return code
+            if code:
+                options.notice(f"item {task.id} failed with exit code {code}")
+        return code
+
+    times = Times(session_timeout, grace, stop_timeout)
+    return run_under(options, command, times, guarded, wait, in_front=False)
+
+
+async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> None:
+    """Refuse to begin where items would be misread, as far as those that wait show it."""
+    from folkmoot.core.session.retry import TRANSIENT_ERRORS
+
+    with suppress(*TRANSIENT_ERRORS):
+        values = await _values_of(cluster, options, name, None)
+        if (found := values.codec) != "msgpack" and not values.is_certain:
+            raise UsageError(
+                f"the items of queue {name!r} look like {found}: specify the encoding, for "
+                f"example --codec {found}"
+            )
+
+
+async def _recorded_codec(cluster: Cluster, name: str) -> Codec:
+    """Look the codec up for each item, because a queue that runs empty can get another."""
+    from folkmoot.cli.common.encoding import typed_values
+
+    return (await typed_values(cluster, "queue", name, (), None, None)).codec
+
+
+async def _next_task(
+    cluster: Cluster, items: Queue[bytes], options: Options, wait: float | None
+) -> Task[bytes]:
+    """Wait for an item. TaskTimeout says that the cluster has none, not that it is out of reach."""
+    from folkmoot.cli.common.retries import ReportingRetry
+    from folkmoot.core.session.retry import is_retried
+
+    retry = ReportingRetry(cluster, options)
+    while True:
+        try:
+            if wait != 0:
+                with suppress(TaskTimeout):
+                    return await items.obtain(timeout=wait)
+            return await items.obtain(timeout=0)  # a question: without an answer, Unavailable
+        except FolkmootError as error:
+            if wait is not None and not is_retried(error, is_established=False):
+                raise  # with --timeout, only a lost session restarts the wait
+            await retry.after(error)
+
+
+async def _run_for(
+    task: Task[bytes], run: Run, options: Options, name: str, codec: Codec | None
+) -> int:
+    """Run the command for one item of the queue `name`; return its exit code."""
+    try:
+        return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
+    except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
+        options.notice(f"item {task.id} cannot be passed to the command: {error}")
+        return ExitCode.NOT_EXECUTABLE
+    except NotExecutable:  # no fault of the item, and all others would fail alike
+        await task.put_back()
+        raise
+
+
+def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
+    from folkmoot.cli.common.output import to_json
+    from folkmoot.cli.common.values import TypedValues
+
+    value = TypedValues("", codec or "msgpack").decode(task.value)
+    if codec == "bytes":
+        value = os.fsdecode(task.value)
+    text = value if isinstance(value, str) else to_json(value)
+    return {
+        "FOLKMOOT_VALUE": text,
+        "FOLKMOOT_ATTEMPT": str(task.attempt),
+        "FOLKMOOT_TOKEN": str(task.token),
+    }
+
+
+@queue.command("next", cls=CliCommand)
+@codec_option
+@click.option(
+    "-n",
+    "count",
+    type=click.IntRange(1, 1000),
+    default=20,
+    help="Maximum items to list.  [default 20]",
+)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
+    """List the next items in delivery order, without removing them."""
+    return _list(options, name, codec, lambda items: items.next(count, timeout=options.timeout))
+
+
+@queue.command(cls=CliCommand)
+@codec_option
+@click.argument("name", type=NAME)
+@click.pass_obj
+def delayed(options: Options, codec: Codec | None, name: str) -> int:
+    """List delayed items, with the seconds until each is due."""
+    return _list(
+        options, name, codec, lambda items: items.delayed(timeout=options.timeout), "delay"
+    )
+
+
+@queue.command(cls=CliCommand)
+@codec_option
+@click.option("--retry", is_flag=True, help="Return the items to the queue.")
+@click.option("--discard", is_flag=True, help="Delete the items.")
+@click.argument("name", type=NAME)
+@click.argument("ids", type=int, nargs=-1, metavar="[ID...]")
+@click.pass_obj
+def dead(
+    options: Options,
+    codec: Codec | None,
+    retry: bool,
+    discard: bool,
+    name: str,
+    ids: tuple[int, ...],
+) -> int:
+    """List, retry or discard dead-lettered items.
+
+    Applies to all dead-lettered items unless you give ids.
+
+    \b
+    folkmoot queue dead films
+    folkmoot queue dead films --retry 17 18
+    """
+    if retry and discard:
+        raise click.UsageError("--retry cannot be used with --discard")
+
+    async def use(items: Queue[bytes]) -> list[QueueItem[bytes]]:
+        found = await items.dead(timeout=options.timeout)
+        missing = sorted({*ids} - {one.id for one in found})
+        if missing:
+            raise Absent(f"{', '.join(map(str, missing))}: no such dead-lettered item")
+        found = [one for one in found if one.id in ids or not ids]
+        if retry:
+            return await _change_each(options, found, items.retry)
+        if discard:
+            return await _change_each(options, found, partial(items.discard, if_dead=True))
+        return found
+
+    return _list(options, name, codec, use)
+
+
+async def _change_each(
+    options: Options, items: list[QueueItem[bytes]], change: Callable[..., Awaitable[int]]
+) -> list[QueueItem[bytes]]:
+    """Retry or discard dead items; return those that were still dead when their turn came."""
+    changed = []
+    for item in items:
+        if await change(item, timeout=options.timeout):
+            changed.append(item)
+            options.applied = "maybe"
+        else:
+            options.notice(f"item {item.id} was just retried or discarded by another client")
+    if changed:
+        options.applied = "yes"
+    return changed
+
+
+def _list(
+    options: Options,
+    name: str,
+    codec: Codec | None,
+    items_of: Callable[[Queue[bytes]], Awaitable[list[Any]]],
+    detail: str = "reason",
+) -> int:
+    import attrs
+
+    from folkmoot.api.stored_values import AmbiguousCodec
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.encoding import stored_info
+    from folkmoot.cli.common.values import TypedValues
+
+    async def use(cluster: Cluster) -> int:
+        info = await stored_info(cluster, name, options.timeout)  # before a discard empties it
+        found = await items_of(cluster.queue(name, codec="bytes"))
+        where, samples = f"queue {name!r}", [one.value for one in found]
+        try:
+            values = TypedValues.of(where, info.codec if info else None, samples, codec)
+        except AmbiguousCodec as error:
+            if options.applied == "no":
+                raise
+            options.notice(f"showing stored bytes: {error}")
+            values = TypedValues(where, "bytes")
+        rows = [{**attrs.asdict(one), "value": values.read(one.value)} for one in found]
+        columns = {"id": "id", "value": "value", "attempts": "attempts", detail: detail}
+        options.out.table(rows, columns, right=["id", "attempts"], empty="There are none.")
+        if not found:
+            await tell_if_absent(cluster, options, "queue", name)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=GuardCommand)
+@click.option(
+    "--timezone",
+    default="UTC",
+    metavar="NAME",
+    help="Time zone of the schedule, such as Europe/Berlin.  [default UTC]",
+)
+@session_option
+@grace_option
+@stop_option
+@click.argument("name", type=NAME)
+@click.argument(
+    "command", metavar="CRON COMMAND...", nargs=-1, required=True, type=click.UNPROCESSED
+)
+@click.pass_obj
+def cron(
+    options: Options,
+    timezone: str,
+    session_timeout: float,
+    grace: float,
+    stop_timeout: float,
+    name: str,
+    command: tuple[str, ...],
+) -> int:
+    """Run a command on a cron schedule, each time on one of several hosts.
+
+    \b
+    folkmoot cron report '30 2 * * *' ./report.sh
+    folkmoot cron --timezone Europe/Berlin local-report '30 2 * * *' ./report.sh
+
+    The default time zone is UTC, not the host's local zone.
+
+    Run the same line on every host that may do the job. NAME identifies the schedule. Put
+    options before the cron expression. The command gets the scheduled time in FOLKMOOT_DUE.
+    """
+    when, *rest = command
+    if rest[:1] == ["--"]:
+        del rest[0]
+    if not rest or " " not in when:
+        raise click.UsageError(
+            "expected a cron expression, in quotes, and a command: '30 2 * * *' ./report.sh"
+        )
+
+    async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
+        import anyio
+
+        running = anyio.CancelScope()
+
+        async def job(firing: Any) -> None:
+            told = {"FOLKMOOT_DUE": str(int(firing.due)), "FOLKMOOT_TOKEN": str(firing.token)}
+            try:
+                if code := await run(told):
+                    options.notice(f"it ended with exit code {code}")
+            finally:  # also where the grant is lost while the command winds up
+                if signals.told_to_end:
+                    running.cancel()
+
+        schedule = cluster.schedule(name, when, timezone=timezone)
+        due = datetime.fromtimestamp(schedule.next_due, UTC)
+        options.notice(f"due next at {due:%Y-%m-%d %H:%M:%S} UTC")
+        with running:
+            await schedule.run(job, ends_on_error=True)
+        return ExitCode.OK
+
+    times = Times(session_timeout, grace, stop_timeout)
+    return run_under(options, tuple(rest), times, guarded, None, in_front=False)
+
+
+@click.command(cls=CliCommand)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def group(options: Options, name: str) -> int:
+    """List the members of a group with their metadata."""
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        members = await cluster.group(name).members(timeout=options.timeout)
+        rows = [{"name": one, "value": value} for one, value in members.items()]
+        columns = {"name": "name", "value": "value"}
+        options.out.table(rows, columns, empty="Nobody is there.")
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=CliCommand)
+@click.argument("name", type=NAME)
+@click.argument("service", type=NAME, required=False)
+@click.pass_obj
+def registry(options: Options, name: str, service: str | None) -> int:
+    """List healthy and unhealthy instances in the registry NAME, optionally for one SERVICE.
+
+    \b
+    folkmoot registry services api
+    """
+    import attrs
+
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found, timeout = cluster.registry(name), options.timeout
+        services = await found.services(timeout=timeout) if service is None else [service]
+        rows = [
+            {"service": one, **attrs.asdict(instance)}
+            for one in services
+            for instance in await found.instances(one, unhealthy=True, timeout=timeout)
+        ]
+        columns = {
+            "service": "service",
+            "address": "address",
+            "is_healthy": "healthy",
+            "metadata": "metadata",
+        }
+        options.out.table(rows, columns, empty="There are none.", essential=len(columns))
+        if not rows:
+            await tell_if_absent(cluster, options, "registry", name)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@click.command(cls=DataCommand)
+@click.option(
+    "--timeout",
+    "limit",
+    type=Number(min=0),
+    metavar="SECONDS",
+    help="For `wait`: exit with 75 after this long.  [default: no limit]",
+)
+@click.argument("name", type=NAME)
+@click.argument("action", type=click.Choice(["get", "down", "wait", "set"]), default="get")
+@click.argument("number", metavar="[N]", type=Whole(), required=False)
+@click.pass_obj
+def latch(options: Options, limit: float | None, name: str, action: str, number: int | None) -> int:
+    """Read, count down, set or wait for the latch NAME.
+
+    `down` subtracts N (default 1). `wait` blocks until the count is 0.
+
+    \b
+    folkmoot latch ready set 3          (or 1: a gate, which `down` opens)
+    folkmoot latch ready down           in each of three scripts
+    folkmoot latch ready wait && ./go.sh
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    if (action == "set") != (number is not None) and action != "down":
+        raise click.UsageError(f"{action} {'needs a' if action == 'set' else 'takes no'} number")
+
+    async def use(cluster: Cluster) -> int:
+        found = cluster.latch(name)
+        if action == "wait":
+            try:
+                await found.wait(timeout=limit)
+            except OperationTimeout as error:
+                options.notice(str(error))
+                return ExitCode.NOT_GRANTED
+            return ExitCode.OK
+        left = number
+        if action == "set":
+            await found.reset(number or 0, timeout=options.timeout)
+        elif action == "down":
+            left = await found.count_down(1 if number is None else number, timeout=options.timeout)
+        else:
+            left = await found.count(timeout=options.timeout)
+        options.applied = "no" if action == "get" else "yes"
+        options.out.show({"name": name, "left": left}, "not set yet" if left is None else str(left))
+        return ExitCode.OK
+
+    return with_cluster(options, use)

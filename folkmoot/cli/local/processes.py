@@ -1,0 +1,447 @@
+"""Real servers as child processes on this machine, for `up`, `demo` and tests.
+
+Each server has a configuration file and a log of its own, side by side in one directory:
+
+    DIR/node-1.toml   what `folkmoot server --config` takes
+    DIR/node-1.log    what the server says
+    DIR/node-1/       its data
+
+Only processes that were started here are ever ended, each by its own handle. Should the parent be
+killed, its end of each server's standard input closes, and the servers stop by themselves.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+
+import anyio
+import attrs
+
+from folkmoot.api.url import SCHEME, SECURE_SCHEME
+from folkmoot.cli.common.exits import ServerDied
+from folkmoot.cli.common.platforms import require_posix
+from folkmoot.core.config import Member
+from folkmoot.core.errors import ConfigError, Unavailable
+from folkmoot.core.types import NodeId
+from folkmoot.settings import config_sources
+from folkmoot.transport.address import parse_address
+
+TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
+"""A client's; each server has its own in its configuration file."""
+HOST = "127.0.0.1"
+CERTIFICATES, CLIENT = "certs", "me"
+"""Where they are, and the name of the client that has one."""
+PEER_PORT_OFFSET = 10
+"""Members reach one another this many ports above the port for clients."""
+ADMIN_PORT_OFFSET = 20
+STOP_TIMEOUT_S = 10.0
+"""A server that has not stopped by then is killed."""
+_PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
+
+
+@attrs.define(eq=False)
+class LocalServer:
+    """One server process. It may be started again after it has ended."""
+
+    member: Member
+    directory: Path
+    machines: Sequence[str] = ()
+    """Its --machine options."""
+    process: subprocess.Popen[bytes] | None = None
+    admin_address: str = ""
+    joined_as: int = 0
+    """Its id in the cluster, once that is known: another than `node_id` if it has joined anew."""
+    _read_bytes: int = 0
+
+    @property
+    def node_id(self) -> int:
+        """Its number here, and the id that it began with."""
+        return self.member.node_id
+
+    @property
+    def member_id(self) -> int:
+        """What `status` calls it."""
+        return self.joined_as or self.node_id
+
+    @property
+    def config_path(self) -> Path:
+        """Its configuration file."""
+        return self.directory / f"node-{self.node_id}.toml"
+
+    @property
+    def arguments(self) -> list[str]:
+        """What starts it, behind `folkmoot`."""
+        machines = [f"--machine={machine}" for machine in self.machines]
+        page = [
+            f"--set=admin.listen={self.admin_address}",
+            "--set=admin.anonymous_actions=true",
+            "--set=admin.browse_data=true",
+        ]
+        more = [*machines, *(page if self.admin_address else ())]
+        return ["server", "--config", str(self.config_path), *more]
+
+    @property
+    def log_path(self) -> Path:
+        """Where its standard error goes."""
+        return self.directory / f"node-{self.node_id}.log"
+
+    @property
+    def pid(self) -> int:
+        """Its process id; 0 before it was started."""
+        return self.process.pid if self.process else 0
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is there."""
+        return self.process is not None and self.process.poll() is None
+
+    def start(self) -> None:
+        """Start the process, in a process group of its own: Ctrl-C is for the parent to pass on."""
+        assert not self.running, f"server {self.node_id} runs already as {self.pid}"
+        if self.process is None and self.log_path.exists():
+            self._read_bytes = self.log_path.stat().st_size  # what is there was told then
+        self.kill()  # collect an earlier one that ended by itself
+        with open(self.log_path, "ab") as log:
+            self.process = subprocess.Popen(  # noqa: S603 - our own program
+                [*_PROGRAM, *self.arguments, "--stop-with-stdin"],
+                stdin=subprocess.PIPE,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+                env={name: value for name, value in os.environ.items() if name != TLS_VARIABLE},
+            )
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal, if the process is still there."""
+        if self.process is not None and self.process.poll() is None:
+            self.process.send_signal(number)
+
+    def kill(self) -> None:
+        """End it with SIGKILL, if it still runs, and collect it."""
+        if self.process is not None:
+            self.signal(signal.SIGKILL)
+            self.process.wait()
+            if self.process.stdin is not None:
+                self.process.stdin.close()
+
+    def new_lines(self) -> list[str]:
+        """What it has logged since the last call, whole lines only."""
+        try:
+            with open(self.log_path, "rb") as log:
+                log.seek(self._read_bytes)
+                text, newline, _ = log.read().rpartition(b"\n")
+        except FileNotFoundError:
+            return []
+        self._read_bytes += len(text) + len(newline)
+        return text.decode(errors="replace").splitlines()
+
+    def last_words(self, count: int = 5) -> str:
+        """How it ended, and the last lines of its log."""
+        status = self.process.poll() if self.process else None
+        how = "is running" if status is None else ending(status)
+        with contextlib.suppress(FileNotFoundError):
+            lines = self.log_path.read_text(errors="replace").splitlines()[-count:]
+            return "\n".join([f"server {self.node_id} {how}; the end of {self.log_path}:", *lines])
+        return f"server {self.node_id} {how}"
+
+
+def ending(status: int) -> str:
+    """Say how a process ended."""
+    if status >= 0:
+        return f"exited with status {status}"
+    try:
+        return f"was ended by {signal.Signals(-status).name}"
+    except ValueError:
+        return f"was ended by signal {-status}"
+
+
+@attrs.define(eq=False)
+class LocalCluster:
+    """Some servers in one directory."""
+
+    directory: Path
+    servers: list[LocalServer]
+    keep: bool = False
+    """Leave a temporary directory behind, to be looked into."""
+
+    @property
+    def certificate(self) -> Path | None:
+        """The folder with a client's certificate, if the cluster has such."""
+        folder = self.directory / CERTIFICATES / f"client-{CLIENT}"
+        return folder if folder.exists() else None
+
+    @property
+    def url(self) -> str:
+        """What clients are given."""
+        scheme = SCHEME if self.certificate is None else SECURE_SCHEME
+        return scheme + ",".join(self.addresses)
+
+    @property
+    def addresses(self) -> list[str]:
+        """Where clients reach the servers."""
+        return [server.member.client_address for server in self.servers]
+
+    def add_pages(self) -> None:
+        """Give each server an admin port from its next start on: the usual one, if that is free."""
+        members = [server.member for server in self.servers]
+        taken = {one.client_address for one in members} | {one.peer_address for one in members}
+        for server in self.servers:
+            port = parse_address(server.member.client_address)[1] + ADMIN_PORT_OFFSET
+            while (address := f"{HOST}:{port}") in taken or port > 65_535 or why_taken(address):
+                (port,) = free_ports(1)
+            server.admin_address = address
+            taken.add(address)
+
+    def page(self, node_id: int) -> str:
+        """Where a server's page is, after `add_pages`."""
+        return f"http{'s' if self.certificate else ''}://{self.server(node_id).admin_address}"
+
+    def server(self, node_id: int) -> LocalServer:
+        """The server with that id."""
+        return next(server for server in self.servers if server.node_id == node_id)
+
+    def start(self) -> None:
+        """Start all that do not run."""
+        for server in self.servers:
+            if not server.running:
+                server.start()
+
+    async def wait_ready(self, timeout_s: float) -> int:
+        """Wait until a leader serves; return its node id.
+
+        Raises ServerDied as soon as one of them ends, Unavailable when the time is over.
+        """
+        from folkmoot.cli.common.members import look
+
+        with anyio.move_on_after(timeout_s):
+            while True:
+                for server in self.servers:
+                    if not server.running:
+                        raise ServerDied(server.last_words())
+                with contextlib.suppress(Unavailable):
+                    view = await look(self.addresses, timeout_s=1.0)
+                    if view.leader is not None:
+                        ids = {one.client_address: one.node_id for one in view.members}
+                        for server in self.servers:
+                            server.joined_as = ids.get(server.member.client_address, 0)
+                        return view.leader.node_id
+                await anyio.sleep(0.05)
+        raise Unavailable(
+            f"the servers elected no leader within {timeout_s:g} s; {self.servers[0].last_words()}"
+        )
+
+    async def stop(self) -> None:
+        """End all processes: ask, wait, and kill what is left. Cannot be cancelled half-way."""
+        with anyio.CancelScope(shield=True):
+            for server in self.servers:
+                server.signal(signal.SIGCONT)
+                server.signal(signal.SIGTERM)
+            with anyio.move_on_after(STOP_TIMEOUT_S):
+                while any(server.running for server in self.servers):  # noqa: ASYNC110 - no event
+                    await anyio.sleep(0.02)
+            self.kill()
+
+    def kill(self) -> None:
+        """Kill what still runs, and collect every process."""
+        for server in self.servers:
+            server.kill()
+
+
+@contextlib.contextmanager
+def local_cluster(
+    *,
+    nodes: int | None = None,
+    port: int | None = None,
+    data: str | None = None,
+    machines: Sequence[str] = (),
+    tls: bool = False,
+) -> Iterator[LocalCluster]:
+    """Lay out a cluster of `nodes` servers (3), clients at `port` and above (0: any free ports).
+
+    In `data` it is kept, and an earlier one there is taken up again; otherwise it lives in a
+    temporary directory that is removed at the end. No server outlives the block. With `tls` each
+    server has a certificate, and so has a client, which this process is in the block.
+    Raises ConfigError for a port in use, before anything is written, or a layout other than the one
+    in `data`.
+    """
+    require_posix("a local cluster")
+    directory = Path(data).absolute() if data else Path(tempfile.mkdtemp(prefix="folkmoot-"))
+    cluster: LocalCluster | None = None
+    try:
+        members = read_layout(directory, nodes, port)
+        if members and tls and not (directory / CERTIFICATES).exists():
+            raise ConfigError(
+                f"{directory} holds a cluster without certificates: omit --tls, or choose another "
+                "directory"
+            )
+        if members:
+            check_ports(
+                members,
+                f"the cluster in {directory} keeps its ports and may already be running; stop "
+                "the process that uses this port",
+            )
+        else:
+            members = plan(nodes or 3, 7400 if port is None else port)
+            check_ports(members, "another cluster may be running; choose other ports with --port")
+            write_layout(directory, members, tls=tls)
+        servers = [LocalServer(member, directory, machines) for member in members]
+        cluster = LocalCluster(directory, servers)
+        with _client_of(cluster):
+            yield cluster
+    finally:
+        if cluster is not None:
+            cluster.kill()
+        if data is None and not (cluster is not None and cluster.keep):
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+@contextlib.contextmanager
+def _client_of(cluster: LocalCluster) -> Iterator[None]:
+    """Let this process be a client of that cluster, if certificates are asked for there."""
+    names = TLS_VARIABLE, "FOLKMOOT_TLS_TOKEN"
+    before = {name: os.environ.pop(name) for name in names if name in os.environ}
+    try:
+        if cluster.certificate is not None:
+            os.environ[TLS_VARIABLE] = str(cluster.certificate)
+        yield
+    finally:
+        os.environ.pop(TLS_VARIABLE, None)
+        os.environ.update(before)
+
+
+@contextlib.contextmanager
+def newcomer(
+    addresses: Sequence[str], machines: Sequence[str], tls: str, has_left: Callable[[], bool]
+) -> Iterator[LocalServer]:
+    """Lay out a server that joins the cluster at these client addresses, in a temporary directory
+    that is removed at the end, as is the server. It stays while the cluster may count on its vote.
+
+    `tls` is a client's folder, of `up --tls`: the authority beside it certifies the server.
+    """
+    secure = ""
+    if tls:
+        from folkmoot.settings.certificates import issue
+
+        folder, _ = issue(Path(tls).absolute().parent, "node", f"added-{secrets.token_hex(3)}")
+        secure = f"\n[tls]\ndirectory = {json.dumps(str(folder), ensure_ascii=False)}\n"
+    (member,) = plan(1, 0)
+    directory = Path(tempfile.mkdtemp(prefix="folkmoot-"))
+    (directory / f"node-{member.node_id}.toml").write_text(
+        f'data_dir = "data"\npeer_address = "{member.peer_address}"\n'
+        f'client_address = "{member.client_address}"\n\n'
+        f'[join]\naddresses = "{",".join(addresses)}"\n{secure}'
+    )
+    server = LocalServer(member, directory, machines)
+    try:
+        yield server
+    finally:
+        server.kill()
+        if has_left() or not (directory / "data" / "MANIFEST").exists():
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def plan(nodes: int, port: int) -> list[Member]:
+    """Say who listens where. Port 0 takes any that are free."""
+    if port:
+        clients = [port + i for i in range(nodes)]
+        peers = [port + PEER_PORT_OFFSET + i for i in range(nodes)]
+    else:
+        found = free_ports(2 * nodes)
+        clients, peers = found[:nodes], found[nodes:]
+    return [
+        Member(
+            node_id=NodeId(i + 1),
+            peer_address=f"{HOST}:{peers[i]}",
+            client_address=f"{HOST}:{clients[i]}",
+        )
+        for i in range(nodes)
+    ]
+
+
+def free_ports(count: int) -> list[int]:
+    """Find ports that are free. Another program may take one before we do."""
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
+        for found in sockets:
+            found.bind((HOST, 0))
+        return [int(found.getsockname()[1]) for found in sockets]
+
+
+def check_ports(members: Sequence[Member], advice: str) -> None:
+    """Raise ConfigError naming the first port that another program listens on, and what to do."""
+    for member in members:
+        for address in (member.client_address, member.peer_address):
+            if error := why_taken(address):
+                host, port = parse_address(address)
+                cause = os.strerror(error.errno or 0)
+                raise ConfigError(f"port {port} on {host} cannot be used: {cause}; {advice}")
+
+
+def why_taken(address: str) -> OSError | None:
+    """Return why nothing could listen there now, if that is so."""
+    try:
+        family, *_, place = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
+        with socket.socket(family) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(place)
+    except OSError as error:
+        return error
+    return None
+
+
+def write_layout(directory: Path, members: Sequence[Member], *, tls: bool = False) -> None:
+    """Write a configuration file for each server, and certificates where they are wanted."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    cluster = f"local-{secrets.token_hex(3)}"
+    tables = "".join(
+        f"\n[[members]]\nnode_id = {member.node_id}\n"
+        f'peer_address = "{member.peer_address}"\nclient_address = "{member.client_address}"\n'
+        for member in members
+    )
+    secure = '\n[tls]\ndirectory = "{folder}"\n' if tls else ""
+    if tls:
+        from folkmoot.settings.certificates import issue, make_authority
+
+        make_authority(directory / CERTIFICATES, cluster)
+        issue(directory / CERTIFICATES, "client", CLIENT)
+        for member in members:
+            issue(directory / CERTIFICATES, "node", str(member.node_id), hosts=[HOST, "localhost"])
+    for member in members:
+        path = directory / f"node-{member.node_id}.toml"
+        folder = f"{CERTIFICATES}/node-{member.node_id}"
+        path.write_text(
+            f"# Start this server by itself:  folkmoot server --config {path.name}\n"
+            f'node_id = {member.node_id}\ncluster = "{cluster}"\n'
+            f'data_dir = "node-{member.node_id}"  # beside this file\n{tables}'
+            + secure.replace("{folder}", folder)
+        )
+
+
+def read_layout(directory: Path, nodes: int | None, port: int | None) -> list[Member]:
+    """Read the members of an earlier layout; empty where there is none.
+
+    Raises ConfigError when it is not what `nodes` and `port` ask for.
+    """
+    path = directory / "node-1.toml"
+    if not path.exists():
+        return []
+    given = config_sources.from_document(path.read_text(), str(path))
+    members: list[Member] = list(given["members"].value)
+    there = parse_address(members[0].client_address)[1]
+    if nodes not in (None, len(members)) or port not in (None, 0, there):
+        raise ConfigError(
+            f"{directory} holds a cluster of {len(members)} nodes at port {there}: omit --nodes "
+            "and --port, or choose another directory"
+        )
+    return members

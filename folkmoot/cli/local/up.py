@@ -1,0 +1,275 @@
+"""`folkmoot up`: a cluster of real server processes on this machine, for development.
+
+All of them end with it, however it ends. What happens is told in lines: who leads, who is gone,
+what the servers warn of.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import time
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import CannotStart, ExitCode
+from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.options import CliCommand, Options
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from folkmoot.cli.common.output import Output
+    from folkmoot.cli.local.processes import LocalCluster
+    from folkmoot.views.members import ClusterView
+
+TRY = (
+    "folkmoot set greetings me hello",
+    "folkmoot watch greetings --initial",
+    "folkmoot counter visits add",
+    "folkmoot lock nightly -- sleep 30",
+    "folkmoot inspect nightly",
+    "folkmoot status --watch",
+)
+"""What to do with a new cluster."""
+READY_TIMEOUT_S = 30.0
+WATCH_INTERVAL_S = 0.3
+
+
+@click.command(cls=CliCommand)
+@click.option("--nodes", type=Whole(1, 9), metavar="N", help="Number of servers.  [default 3]")
+@click.option(
+    "--port",
+    type=Whole(0, 65_000),
+    metavar="PORT",
+    help="Client port of the first server; 0 picks free ports.  [default 7400]",
+)
+@click.option(
+    "--data",
+    type=click.Path(file_okay=False),
+    metavar="DIR",
+    help="Keep the cluster in this directory across restarts.  [default: a temporary directory]",
+)
+@machine_option
+@click.option("--add", is_flag=True, help="Add a server to the running cluster at --url.")
+@click.option("--tls", is_flag=True, help="Enable TLS and create the certificates.")
+@click.option("--verbose", is_flag=True, help="Show the full server logs.")
+@click.pass_obj
+def up(
+    options: Options,
+    nodes: int | None,
+    port: int | None,
+    data: str | None,
+    machines: tuple[str, ...],
+    add: bool,
+    tls: bool,
+    verbose: bool,
+) -> int:
+    """Run a local development cluster until Ctrl-C.
+
+    Each node is a separate server process. To test failover, kill one (`kill -9 PID`) and
+    restart it from its configuration file.
+
+    Without --data, every start creates a new, empty cluster, and running applications must be
+    restarted. With --data, the cluster keeps its data and applications reconnect.
+
+    Run with --add in another terminal to add a server, which leaves the cluster on Ctrl-C.
+    """
+    from folkmoot.cli.common import running
+    from folkmoot.cli.local.processes import local_cluster
+
+    for machine in machines:
+        load_machine(machine)  # what is wrong with it is told here, not by each server
+    if add:
+        if nodes or port or data or tls:
+            raise click.UsageError("--add cannot be used with --nodes, --port, --data or --tls")
+        code = running.run(lambda signals: add_server(options, machines), is_stream=True)
+        return ExitCode.OK if code > 128 else code
+    with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
+        cluster.add_pages()
+        teller = Teller(options.out, cluster, verbose=verbose)
+        code = running.run(lambda signals: serve(cluster, teller), is_stream=True)
+    if code > 128:  # stopped by a signal, which is how this command is meant to end
+        return ExitCode.OK
+    if data is None:
+        options.notice("their temporary data and settings were removed; --data keeps them")
+    return code
+
+
+async def serve(cluster: LocalCluster, teller: Teller) -> int:
+    """Start the servers, and tell what happens until none is left. Ends them all."""
+    try:
+        cluster.start()
+        leader = await cluster.wait_ready(READY_TIMEOUT_S)
+        teller.ready(leader)
+        await teller.follow()
+        teller.say("all servers are gone")
+    finally:
+        with contextlib.suppress(BrokenPipeError):  # that may be why we end
+            teller.say("stopping")
+        await cluster.stop()
+    return ExitCode.UNAVAILABLE
+
+
+async def add_server(options: Options, machines: Sequence[str]) -> int:
+    """Run one more server, a member of the cluster that is up, until this is cancelled."""
+    import anyio
+
+    from folkmoot.api.url import addresses_of, shared_path
+    from folkmoot.cli.local.processes import newcomer
+    from folkmoot.cli.operate.member import joined, leave
+
+    if root := shared_path(options.url):
+        raise click.UsageError(
+            f"--add needs a folkmoot:// URL: first run `folkmoot server --data-dir {root}`"
+        )
+    tls, has_left = options.load().client.tls.directory, False
+    named = "".join(f" --machine {one}" for one in machines)
+    with newcomer(addresses_of(options.url), machines, tls, lambda: has_left) as server:
+        server.start()
+        address = server.member.client_address
+
+        def check_running() -> None:
+            if not server.running:
+                raise CannotStart(server.last_words())
+
+        try:
+            node_id = await joined(options, server.member.peer_address, check_running)
+            options.out.line(f"node {node_id} at {address} is a member; press Ctrl-C to remove it")
+            while server.running:  # noqa: ASYNC110 - a process, which tells nobody
+                await anyio.sleep(WATCH_INTERVAL_S)
+            options.out.line(server.last_words())
+        finally:
+            try:
+                with anyio.move_on_after(READY_TIMEOUT_S, shield=True):
+                    await leave(options, server.member.peer_address)
+                    has_left = True
+            finally:
+                if not has_left and (server.config_path.parent / "data" / "MANIFEST").exists():
+                    options.notice(
+                        "the server could not leave, and the cluster may need its vote: restart "
+                        f"it with `folkmoot server --config {server.config_path}{named}`, then "
+                        "remove it"
+                    )
+    return ExitCode.UNAVAILABLE
+
+
+class Teller:
+    """Says in lines what happens to a local cluster."""
+
+    def __init__(self, out: Output, cluster: LocalCluster, *, verbose: bool) -> None:
+        self.out = out
+        self.cluster = cluster
+        self.verbose = verbose
+        self._leader: tuple[int, int] | None = None
+        self._gone: set[int] = set()
+        """Whose process, started here, has ended."""
+        self._down: set[int] = set()
+        """Who did not answer when last asked."""
+
+    def say(self, text: str, *, style: str = "", **data: object) -> None:
+        """Tell one thing, with the time."""
+        at = time.strftime("%H:%M:%S")
+        if self.out.as_json:
+            self.out.event({"time": at, "event": text, **data}, ())
+        elif self.out.use_colour:
+            self.out.line(f"{click.style(at, dim=True)}  {click.style(text, fg=style or None)}")
+        else:
+            self.out.line(f"{at}  {text}")
+
+    def ready(self, leader: int) -> None:
+        """Say where the cluster is and what to try."""
+        cluster = self.cluster
+        leading = next((one for one in cluster.servers if one.member_id == leader), None)
+        # Another one's page: the leader is there to be killed.
+        page = cluster.page((leading.node_id if leading else 0) % len(cluster.servers) + 1)
+        if self.out.as_json:
+            pids = {str(server.member_id): server.pid for server in cluster.servers}
+            self.say(
+                "ready", url=cluster.url, directory=str(cluster.directory), pids=pids, page=page
+            )
+            return
+        count = len(cluster.servers)
+        servers = "1 server is" if count == 1 else f"{count} servers are"
+        lines = [f"{servers} up, in {cluster.directory}", ""]
+        lines += [
+            f"  node {one.member_id}  pid {one.pid:<7} clients at {one.member.client_address}"
+            for one in cluster.servers
+        ]
+        lines += ["", f"Look at it in a browser:  {_bold(page, self.out.use_colour)}"]
+        exports = [f"export FOLKMOOT_URL={cluster.url}"]
+        if cluster.certificate is not None:
+            lines.append(f"It asks for a token: {typed('folkmoot token issue me')}")
+            exports.append(f"export FOLKMOOT_TLS_DIRECTORY={cluster.certificate}")
+        here = "" if typed(TRY[0]) == TRY[0] else " in this directory"
+        lines += [
+            "",
+            f"In another terminal{here}, set the cluster URL:",
+            "",
+            *(f"  {_bold(one, self.out.use_colour)}" for one in exports),
+            "",
+        ]
+        lines += ["folkmoot.open() reads the same variable. Then try:", ""]
+        lines += [f"  {typed(command)}" for command in TRY]
+        if count > 2 and leading is not None:
+            lines += [f"  kill -9 {leading.pid}   # the leader; another takes over"]
+        removed = " and removes their data" if "folkmoot-" in cluster.directory.name else ""
+        for line in [*lines, "", f"Ctrl-C stops all of them{removed}.", ""]:
+            self.out.line(line)
+
+    async def follow(self) -> None:
+        """Tell what happens, until no server is left."""
+        import anyio
+
+        from folkmoot.cli.common.members import look
+        from folkmoot.core.errors import Unavailable
+
+        is_any_left = True
+        while is_any_left:
+            self._tell_logs()
+            self._tell_gone()
+            is_any_left = any(server.running for server in self.cluster.servers)
+            with contextlib.suppress(Unavailable):
+                self._tell_changes(await look(self.cluster.addresses, timeout_s=1.0))
+                is_any_left = True  # also one that was started again by hand
+            await anyio.sleep(WATCH_INTERVAL_S)
+        self._tell_gone()
+
+    def _tell_logs(self) -> None:
+        for server in self.cluster.servers:
+            for line in server.new_lines():
+                words = line.split(maxsplit=3)  # date, time, level, text
+                level, text = (words[2], words[3]) if len(words) == 4 else ("ERROR", line)
+                serious = level in ("WARNING", "ERROR", "CRITICAL")
+                if self.verbose or serious:
+                    self.say(f"node {server.member_id}: {text}", style="yellow" if serious else "")
+
+    def _tell_gone(self) -> None:
+        for server in self.cluster.servers:
+            if not server.running and server.node_id not in self._gone:
+                self._gone.add(server.node_id)
+                self.say(server.last_words(), style="red", node_id=server.node_id)
+                again = typed(f"folkmoot {shlex.join(server.arguments)}")
+                self.say(f"start it again:  {again}", node_id=server.node_id)
+
+    def _tell_changes(self, view: ClusterView) -> None:
+        for member in view.members:
+            if member.status is None:
+                self._down.add(member.node_id)
+            elif member.node_id in self._down:
+                self._down.discard(member.node_id)
+                self.say(f"node {member.node_id} is back", style="green", node_id=member.node_id)
+        now = (view.leader.node_id, int(view.best["term"])) if view.leader else None
+        if now != self._leader:
+            self._leader = now
+            if now is None:
+                self.say("no leader: the cluster takes no writes", style="yellow")
+            else:
+                self.say(f"node {now[0]} leads in term {now[1]}", style="green", leader=now[0])
+
+
+def _bold(text: str, on: bool) -> str:
+    return click.style(text, bold=True) if on else text

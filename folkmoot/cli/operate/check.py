@@ -1,0 +1,135 @@
+"""`folkmoot check`: one line and an exit code, as Nagios, Icinga and their kin expect them.
+
+With files it checks a recorded history instead: see `check_history.py`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+
+from folkmoot.cli.common.argument_types import SECONDS
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
+from folkmoot.views.problems import (
+    MEASURES,
+    Measure,
+    Problem,
+    Reading,
+    State,
+    problems_of,
+    readings_of,
+)
+
+
+class _Plugin(CliCommand):
+    """A mistyped option must not end with 2, which means CRITICAL."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            ctx.exit(_report(ctx.obj, [(State.UNKNOWN, error.format_message(), "")], []))
+
+
+@click.command(cls=_Plugin)
+@click.argument("files", nargs=-1, type=click.Path(path_type=Path))
+@click.option("--warning", multiple=True, metavar="NAME=N", help="Set a warning threshold.")
+@click.option("--critical", multiple=True, metavar="NAME=N", help="Set a critical threshold.")
+@click.option("--html", type=click.Path(path_type=Path), help="With FILES: write an HTML report.")
+@click.option("--skew", type=SECONDS, help="With FILES: maximum clock difference between hosts.")
+@click.option("--seconds", type=SECONDS, help="With FILES: time limit per resource.  [default: 60]")
+@click.option(
+    "--black-box", is_flag=True, help="With FILES: allow orders other than the log order."
+)
+@click.pass_obj
+def check(
+    options: Options,
+    /,
+    files: tuple[Path, ...],
+    warning: tuple[str, ...],
+    critical: tuple[str, ...],
+    **of_files: Any,
+) -> int:
+    """Check cluster health, or check a recorded history for linearizability.
+
+    Without FILES, prints one line and exits with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3
+    (UNKNOWN). A cluster is critical if it has no leader or the leader rejects writes. Each
+    threshold is a number or `none`:
+
+    \b
+      NAME                                        warning  critical
+      down         unreachable members                  1
+      lag          entries a member is behind      100000
+      clients      % of the connection limit           80        95
+      disk         MB free above the reserve          500
+      certificate  days until expiry                   21         3
+
+    With FILES recorded by clients, checks that a single correct server could have returned every
+    result. Exits with 0 (linearizable), 2 (violation) or 3 (undecided).
+
+    \b
+      folkmoot check --warning disk=5000 --critical down=2
+      FOLKMOOT_HISTORY=run.ndjson python app.py; folkmoot check run.ndjson
+    """
+    try:
+        if files and (warning or critical):
+            raise UsageError(
+                "--warning and --critical are for a running cluster and cannot be used with FILES"
+            )
+        if files:
+            from folkmoot.cli.operate.check_history import check_files
+
+            return check_files(options.out, files, **of_files)
+        if any(of_files.values()):
+            raise UsageError("these options are for a recorded history: specify its FILES")
+    except UsageError as error:
+        return _report(options, [(State.UNKNOWN, str(error), "")], [])
+    return _check_cluster(options, warning, critical)
+
+
+def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[str, ...]) -> int:
+    from folkmoot.api.url import addresses_of
+    from folkmoot.cli.common import running
+    from folkmoot.cli.common.members import look
+
+    async def main(signals: running.Signals) -> int:
+        try:
+            measures = with_limits({State.WARNING: warning, State.CRITICAL: critical})
+            view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+        except FolkmootError as error:
+            state = State.CRITICAL if isinstance(error, ConnectionLost) else State.UNKNOWN
+            return _report(options, [(state, str(error), "")], [])
+        return _report(options, problems_of(view, measures), list(readings_of(view)))
+
+    return running.run(main)
+
+
+def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
+    """Return the measures, with limits from the command line. Raises UsageError."""
+    found = dict(MEASURES)
+    for state, texts in given.items():
+        for text in texts:
+            name, _, number = text.partition("=")
+            if name not in found or not (number.isdecimal() or number == "none"):
+                raise UsageError(
+                    f"{text!r} is not a valid threshold: use NAME=N, where NAME is one of "
+                    f"{', '.join(found)}"
+                )
+            limit = found[name].sign * math.inf if number == "none" else float(number)
+            found[name] = found[name]._replace(limits={**found[name].limits, state: limit})
+    return found
+
+
+def _report(options: Options, problems: list[Problem], readings: list[Reading]) -> int:
+    state, texts = problems[0][0] if problems else State.OK, [text for _, text, _ in problems]
+    values = {f"{name}_{member}" if member else name: value for name, member, value in readings}
+    line = f"FOLKMOOT {state.name} - {'; '.join(texts) or 'the cluster serves'}"
+    if values:
+        line += " | " + " ".join(f"{name}={value}" for name, value in values.items())
+    options.out.show({"state": state.name, "problems": texts, "values": values}, line)
+    return state

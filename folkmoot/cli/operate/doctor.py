@@ -1,0 +1,155 @@
+"""`folkmoot doctor` says what to mend; `folkmoot debug` gathers what a maintainer needs."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.operate.server import server_config, server_options
+from folkmoot.core.diagnostics.printable import printable
+from folkmoot.core.errors import ConfigError, UsageError
+
+if TYPE_CHECKING:
+    from folkmoot.cli.common.output import Output
+    from folkmoot.cli.operate.doctor_checkup import Checkup
+    from folkmoot.core.config import NodeConfig
+
+FILES_MAX = 10_000
+_COLOURS = {"OK": "green", "WARNING": "yellow", "CRITICAL": "red", "UNKNOWN": "blue"}
+
+
+@click.command(cls=CliCommand)
+@server_options
+@click.pass_obj
+def doctor(options: Options, /, **given: Any) -> int:
+    """Diagnose a server's host or a running cluster, and suggest fixes.
+
+    \b
+    folkmoot doctor --config node-1.toml       on the host, with the server's options
+    folkmoot doctor --url folkmoot://a,b,c     from any host
+
+    The host check also works before the server starts. Nothing is modified. Exits with 1 if a
+    finding is critical, and with 0 otherwise.
+    """
+    checkup, _ = _check_up(options, given)
+    rows = checkup.rows
+    if options.json:
+        options.out.show(rows)
+    else:
+        _print(options.out, rows)
+    return ExitCode.REFUSED if any(one["state"] == "CRITICAL" for one in rows) else ExitCode.OK
+
+
+@click.command(cls=CliCommand)
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path), required=False)
+@server_options
+@click.pass_obj
+def debug(options: Options, /, file: Path | None, **given: Any) -> None:
+    """Write diagnostics for a bug report to a JSON file. Works even if the cluster is down.
+
+    The file contains the findings of `doctor`, and each member's settings, host details,
+    counters and recent events. It includes addresses, paths and the names of broken resources,
+    but no keys, values or secrets.
+    """
+    from folkmoot.cli.common.output import to_json
+    from folkmoot.core.server.self_report import host_facts, settings_of
+    from folkmoot.core.version import __version__
+
+    checkup, server = _check_up(options, given)
+    made_at = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    here = {"version": __version__, "host": host_facts()}
+    if server is not None:
+        here |= {"settings": settings_of(server), "files": _files(Path(server.data_dir or ""))}
+    bundle = {
+        "made_at": made_at,
+        "findings": checkup.rows,
+        "here": here,
+        "cluster": checkup.view and checkup.view.as_data(),
+        "members": list(checkup.reports.values()),
+    }
+    file = file or Path(f"folkmoot-debug-{made_at}.json")
+    try:
+        with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
+            opened.write(to_json(bundle, indent=1).encode(errors="backslashreplace") + b"\n")
+    except OSError as error:
+        raise UsageError(f"{file}: {error.strerror}; choose another file") from None
+    whole = sum("host" in one for one in checkup.reports.values())
+    if checkup.view is None or whole < len(checkup.view.members):
+        options.notice(
+            f"full reports of members: only {whole}; a full report requires a running member and "
+            "admin permission"
+        )
+    options.out.show({"file": str(file), "reports": whole}, str(file))
+
+
+def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeConfig | None]:
+    from folkmoot.cli.common.machines import load_machine
+    from folkmoot.cli.operate.doctor_checkup import HERE, Checkup
+    from folkmoot.views.diagnosis import Finding
+    from folkmoot.views.problems import State
+
+    checkup, server = Checkup(), None
+    # An operator's certificate in the environment is for asking; it is not the server's.
+    operator = _operators_certificate()
+    options.tls_directory = operator or given["tls"]
+    try:
+        node = options.load().node
+        is_described = any(value for name, value in given.items() if name != "tls")
+        # The image sets FOLKMOOT_DATA_DIR in every container, including those that are clients.
+        is_client = options.has_url and options.config is None
+        if is_described or (node.data_dir and not is_client) or not node.is_embedded:
+            for machine in given.pop("machines"):
+                load_machine(machine)
+            options.tls_directory = "" if operator else None
+            server = server_config(options, **given)
+            options.tls_directory = operator or server.tls.directory
+            checkup.findings[HERE].append(Finding(State.OK, "settings", "valid"))
+    except ConfigError as error:
+        checkup.findings[HERE].append(Finding(State.CRITICAL, "settings", str(error)))
+    else:
+        checkup.run(options, server)
+    return checkup, server
+
+
+def _operators_certificate() -> str:
+    """Return the folder that the environment names, if it is a client's."""
+    from folkmoot.settings.config_sources import client_from_environment
+    from folkmoot.transport.credentials import NODE, credentials_in
+
+    with suppress(ConfigError):  # it becomes a finding
+        tls = client_from_environment(os.environ).tls
+        if (found := credentials_in(tls)) and not found.subject.startswith(NODE):
+            return tls.directory
+    return ""
+
+
+def _print(out: Output, rows: list[dict[str, str]]) -> None:
+    about = ""
+    for row in rows:
+        if row["about"] != about:
+            out.line(about := row["about"])
+        state = f"{row['state'].lower():8}"
+        state = click.style(state, fg=_COLOURS[row["state"]]) if out.use_colour else state
+        out.line(f"  {state}  {row['topic']:16}  {printable(row['text'])}")
+        if row["advice"]:
+            out.line(f"{'':12}-> {printable(row['advice'])}")
+    counts = Counter(row["state"] for row in rows)
+    out.line("\n" + ", ".join(f"{counts[one]} {one.lower()}" for one in _COLOURS if counts[one]))
+
+
+def _files(directory: Path) -> dict[str, int]:
+    """Return the size of each file. None is opened."""
+    found = {}
+    with suppress(OSError):  # a finding says so
+        for file in sorted(directory.iterdir())[:FILES_MAX]:
+            with suppress(FileNotFoundError):
+                found[file.name] = file.stat().st_size
+    return found

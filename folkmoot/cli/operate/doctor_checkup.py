@@ -1,0 +1,156 @@
+"""One checkup, for `folkmoot doctor` and `debug`: this machine, the cluster, and each member."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import anyio
+import attrs
+
+from folkmoot.api.url import addresses_of
+from folkmoot.cli.common.exits import OTHER_RELEASE
+from folkmoot.cli.common.members import ask_member, look
+from folkmoot.cli.common.options import Options
+from folkmoot.cli.operate import doctor_host
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import ConnectionLost, FolkmootError
+from folkmoot.transport.credentials import NODE, credentials_in
+from folkmoot.views import diagnosis
+from folkmoot.views.diagnosis import Finding, judged
+from folkmoot.views.members import ClusterView, MemberView
+from folkmoot.views.problems import MEASURES, State, problems_of
+
+HERE, CLUSTER = "this machine", "the cluster"
+_TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
+"""In the error of a connection: something listens there."""
+_UPGRADE = "It runs a different release. Install the same one everywhere; see docs/upgrading.md."
+_unix_s = time.time  # noqa: TID251 - clocks and certificates are what is examined
+
+
+@attrs.define
+class Checkup:
+    """What was found, by what it is about; and what the members have said."""
+
+    findings: dict[str, list[Finding]] = attrs.field(factory=lambda: {HERE: [], CLUSTER: []})
+    reports: dict[int, Mapping[str, Any]] = attrs.field(factory=dict)
+    view: ClusterView | None = None
+    _is_server: bool = False
+    """It asks with a server's certificate, which is told the status only."""
+
+    @property
+    def rows(self) -> list[dict[str, str]]:
+        """The findings in their stable shape."""
+        return [
+            {"about": about, **one._asdict(), "state": one.state.name}
+            for about, some in self.findings.items()
+            for one in some
+        ]
+
+    def run(self, options: Options, server: NodeConfig | None) -> None:
+        """Examine the cluster; and this machine, if it is that of a `server`."""
+        own = None
+        try:
+            own = credentials_in(options.load().client.tls)
+            self._is_server = own is not None and own.subject.startswith(NODE)
+            anyio.run(self._ask, _addresses(options, server), min(options.timeout, 2.0))
+        except FolkmootError as error:
+            is_silent = isinstance(error, ConnectionLost) and not _TURNED_AWAY.search(str(error))
+            is_early = server is not None and is_silent
+            text = f"not started yet? {error}" if is_early else str(error)
+            advice = (
+                "Check the addresses and the certificate. To diagnose a host, pass its server's "
+                "options."
+            )
+            advice = _UPGRADE if OTHER_RELEASE in text else advice
+            self.findings[CLUSTER].append(judged("servers", text, advice, fails=not is_early))
+        if server is not None:
+            up = [one.peer_address for one in self.view.members if one.status] if self.view else []
+            is_running = server.member().peer_address in up
+            self.findings[HERE] += doctor_host.examine(
+                server, self.view.best if self.view else {}, is_running=is_running
+            )
+            if self.view is not None and not self._is_server and server.tls.directory:
+                self._try_as_server(options, server)
+            if server.members and self.view is None:
+                self.findings[CLUSTER].append(diagnosis.of_voters(len(server.members)))
+        elif self.view is not None and own is not None:
+            self.findings[HERE].append(diagnosis.of_certificate(own.current().ends_at - _unix_s()))
+
+    def _try_as_server(self, options: Options, server: NodeConfig) -> None:
+        """The operator's certificate is accepted; the server's may not be."""
+        options.tls_directory = server.tls.directory
+        try:
+            anyio.run(lambda: look(_addresses(options, server), timeout_s=2.0))
+        except FolkmootError as error:
+            advice = "Issue the certificate with this cluster's CA."
+            self.findings[HERE].append(judged("certificate", str(error), advice, fails=True))
+
+    async def _ask(self, addresses: list[str], timeout_s: float) -> None:
+        asked_s = _unix_s()
+        self.view = view = await look(addresses, timeout_s=timeout_s)
+        answered_s = _unix_s()
+        for member in view.members:
+            if member.status is None:
+                advice = "Run `folkmoot doctor` on its host, with the server's options."
+                advice = _UPGRADE if OTHER_RELEASE in member.trouble else advice
+                self.findings[f"member {member.node_id}"] = [
+                    judged("answer", member.trouble, advice, warns=True)
+                ]
+            else:
+                clock = diagnosis.of_clock(member.status["unix_s"], asked_s, answered_s)
+                more = await self._ask_member(member, timeout_s)
+                self.findings[f"member {member.node_id}"] = [clock, *more]
+        self.findings[CLUSTER] += self._of_cluster(view)
+
+    async def _ask_member(self, member: MemberView, timeout_s: float) -> list[Finding]:
+        self.reports[member.node_id] = member.status or {}
+        if self._is_server:
+            return []
+        try:
+            report = await ask_member(member, "report", timeout_s=timeout_s)
+        except FolkmootError as error:
+            advice = "Details require admin permission, and a member that has seen a leader."
+            return [Finding(State.UNKNOWN, "its machine", str(error), advice)]
+        self.reports[member.node_id] = report
+        return list(diagnosis.of_report(report))
+
+    def _of_cluster(self, view: ClusterView) -> Iterator[Finding]:
+        if not any(one.voter for one in view.members):
+            awaited = view.best.get("configuration", {}).get("waiting_for", {})
+            text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
+            advice = (
+                "The cluster starts when all initial members are running and accept each other."
+            )
+            yield judged("health", text, advice, warns=True)
+            return
+        if any(
+            one.get("rules_on") is False and one["certificate_ends_at"]
+            for one in self.reports.values()
+        ):
+            text = "the rules are off: each certificate and token may do everything"
+            yield judged("access", text, "`folkmoot access --help`.", warns=True)
+        problems = problems_of(view, MEASURES)
+        yield from (Finding(state, "health", text, advice) for state, text, advice in problems)
+        if not problems:
+            yield Finding(State.OK, "health", "all members serve; disks and certificates last")
+        voters = [one for one in view.members if one.voter]
+        yield diagnosis.of_voters(len(voters), sum(one.status is None for one in voters))
+        if versions := {at: one["version"] for at, one in self.reports.items()}:
+            yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
+        yield from diagnosis.of_machines(
+            {at: one["machines"] for at, one in self.reports.items() if "machines" in one}
+        )
+        rafts = {at: one["settings"]["raft"] for at, one in self.reports.items() if "host" in one}
+        if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
+            advice = "Use the same raft.election_timeout_s on all members: leases rely on it."
+            yield diagnosis.of_agreement("election timeout", timeouts, advice)
+
+
+def _addresses(options: Options, server: NodeConfig | None) -> list[str]:
+    if server is None:
+        return list(addresses_of(options.url))
+    listed = [one.client_address for one in server.members or [server.member()]]
+    return [*listed, *(one.strip() for one in server.join.addresses.split(",") if one)]

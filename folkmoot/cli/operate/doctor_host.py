@@ -1,0 +1,200 @@
+"""What `folkmoot doctor` tries on the machine of a server. It takes no lock, and leaves no file."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import shutil
+import socket
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+import anyio
+
+from folkmoot.cli.local.processes import why_taken
+from folkmoot.cli.storage.log import holder_of
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.server.self_report import host_facts, settings_of
+from folkmoot.core.storage import manifest
+from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.keyring import Keyring
+from folkmoot.node import check_plain_text
+from folkmoot.transport.address import cause_of, check_reachable, parse_address
+from folkmoot.transport.credentials import KEY, credentials_in
+from folkmoot.transport.descriptors import raise_limit, room_for_links
+from folkmoot.views import diagnosis
+from folkmoot.views.diagnosis import Finding, judged
+from folkmoot.views.problems import State
+
+SYNCS, SYNCS_S = 200, 1.0
+"""The test of the disk ends after so many, or so long."""
+_TIME_ERROR = 5
+"""What adjtimex(2) returns while the clock is not synchronized."""
+
+
+def examine(
+    config: NodeConfig, status: Mapping[str, Any], *, is_running: bool
+) -> Iterator[Finding]:
+    """Yield all findings. What keeps one test from being done is a finding, too.
+
+    `status` is that of a member of its cluster; empty where none answers.
+    """
+    yield from diagnosis.of_settings(settings_of(config))
+    yield from diagnosis.of_host(host_facts())
+    yield from _clock()
+    tests: dict[str, Callable[[NodeConfig], Iterator[Finding]]] = {
+        "data directory": _disk,
+        "certificate": _certificate,
+        "keyring": _keyring,
+        "audit trail": _audit,
+        "addresses": _addresses,
+    }
+    if not is_running:  # else the server has the ports, and limits of its own
+        tests |= {"ports": _ports, "descriptors": _descriptors}
+        tests["identity"] = lambda config: _identity(config, status)
+    for topic, test in tests.items():
+        try:
+            yield from test(config)
+        except (FolkmootError, UnicodeError) as error:
+            yield Finding(State.CRITICAL, topic, str(error))
+        except OSError as error:
+            text = f"{error.filename or config.data_dir}: {cause_of(error)}"
+            yield judged(
+                topic,
+                text,
+                "Fix this for the server's user, and run this command as that user.",
+                fails=True,
+            )
+
+
+def _clock() -> Iterator[Finding]:
+    if sys.platform == "linux":
+        state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # zeros: only asks
+        if state >= 0:
+            text = "not synchronized" if state == _TIME_ERROR else "synchronized"
+            advice = "Run NTP: certificates, tokens and schedules depend on the system clock."
+            yield judged("clock", text, advice, warns=state == _TIME_ERROR)
+
+
+def _writable(wanted: Path) -> Path:
+    """Return a directory, or that in which it will be made. Raises OSError."""
+    place = next(one for one in (wanted, *wanted.parents) if one.exists())
+    try:
+        tempfile.TemporaryFile(dir=place).close()
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(wanted)) from None
+    return place
+
+
+def _audit(config: NodeConfig) -> Iterator[Finding]:
+    if config.audit.directory:
+        _writable(Path(config.audit.directory).resolve())
+        yield Finding(State.OK, "audit trail", config.audit.directory)
+
+
+def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding]:
+    """Find a data directory or a certificate that is not this member's."""
+    directory, address = Path(config.data_dir or ""), config.member().peer_address
+    advice = "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
+    wrong = partial(judged, "identity", advice=advice, fails=True)
+    if holder := holder_of(directory):
+        yield wrong(f"{directory} is held by {holder}, which does not answer as this member")
+    found = None
+    if (directory / manifest.NAME).exists():
+        found = manifest.load_manifest(DirectoryFiles(directory)).identity
+    if found is None or found.is_blank:
+        if status.get("cluster_id") and not config.join.addresses:
+            yield wrong(f"the cluster already exists, but {directory} is new")
+        return
+    if status.get("cluster_id") and found.cluster_id.hex() not in ("", status["cluster_id"]):
+        yield wrong(f"{directory} belongs to another cluster")
+    if any(one.node_id == found.node_id and one.peer_address != address for one in config.members):
+        yield wrong(f"{directory} belongs to member {found.node_id}")
+    known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
+    own, wanted = credentials_in(config.tls, of_server=True), known.get(found.node_id)
+    if own and wanted and own.subject != wanted:
+        yield wrong(
+            f"the certificate belongs to {own.subject}", advice=f"Use the certificate of {wanted}."
+        )
+
+
+def _disk(config: NodeConfig) -> Iterator[Finding]:
+    wanted = Path(config.data_dir or "").resolve()
+    place = _writable(wanted)
+    yield Finding(
+        State.OK, "data directory", f"{wanted}{'' if place == wanted else ' will be made'}"
+    )
+    with suppress(OSError):
+        mounts = [
+            line.split() for line in os.fsdecode(Path("/proc/mounts").read_bytes()).splitlines()
+        ]
+        kinds = {at: kind for _, at, kind, *_ in mounts if place.is_relative_to(at)}
+        yield diagnosis.of_file_system(kinds.get(max(kinds, key=len, default=""), "unknown"))
+    yield diagnosis.of_space(shutil.disk_usage(place).free, config.storage.reserve_bytes)
+    times_ms: list[float] = []
+    with tempfile.TemporaryFile(dir=place) as file:
+        while len(times_ms) < SYNCS and sum(times_ms) < 1000 * SYNCS_S:
+            began = time.monotonic()
+            os.pwrite(file.fileno(), os.urandom(4096), 0)
+            getattr(os, "fdatasync", os.fsync)(file.fileno())
+            times_ms.append(1000 * (time.monotonic() - began))
+    yield diagnosis.of_syncs(median(times_ms), max(times_ms), config.raft.election_timeout_s)
+
+
+def _certificate(config: NodeConfig) -> Iterator[Finding]:
+    credentials = credentials_in(config.tls, of_server=True)
+    if credentials is not None:
+        yield diagnosis.of_certificate(credentials.current().ends_at - time.time())  # noqa: TID251
+        if (key := Path(config.tls.directory, KEY)).stat().st_mode & 0o007:
+            yield judged("certificate", "all users may read its key", f"chmod o= {key}", warns=True)
+    elif not config.tls.insecure:
+        anyio.run(check_plain_text, config)
+        yield Finding(State.OK, "certificate", "none, and it listens on loopback only")
+
+
+def _keyring(config: NodeConfig) -> Iterator[Finding]:
+    if config.storage.keyring:
+        yield Finding(State.OK, "keyring", f"key {Keyring.load(config.storage.keyring).current_id}")
+
+
+def _addresses(config: NodeConfig) -> Iterator[Finding]:
+    for member in config.members or [config.member()]:
+        for address in member.peer_address, member.client_address:
+            check_reachable(address)
+            try:
+                socket.getaddrinfo(*parse_address(address))
+            except OSError as error:
+                advice = "Correct the name, or make it resolvable before that server starts."
+                yield judged("addresses", f"{address}: {cause_of(error)}", advice, warns=True)
+
+
+def _ports(config: NodeConfig) -> Iterator[Finding]:
+    own = config.member()
+    addresses = {
+        "client_listen": config.client_listen or own.client_address,
+        "peer_listen": config.peer_listen or own.peer_address,
+        "admin.listen": config.admin.listen,
+    }
+    for setting, address in addresses.items():
+        if address:
+            error = why_taken(address)
+            trouble = cause_of(error) if error else ""
+            if [*addresses.values()].count(address) > 1:
+                trouble = "it is given twice"
+            advice = (
+                f"Use a free address on this host ({setting}), or stop the process that uses it."
+            )
+            yield judged("ports", f"{address}: {trouble or 'free'}", advice, fails=bool(trouble))
+
+
+def _descriptors(config: NodeConfig) -> Iterator[Finding]:
+    raise_limit()  # as the server does
+    yield diagnosis.of_descriptors(room_for_links(), config.limits.connections_max)

@@ -1,0 +1,407 @@
+"""`folkmoot member`: who the members are, and how they come and go.
+
+Each command that changes something says what is going on until the change is over: committed, and
+the newcomer caught up. To stop looking (Ctrl-C) does not undo the change, which goes on by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, Any
+
+import attrs
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliGroup, Options
+from folkmoot.core.errors import (
+    ConditionFailed,
+    ConnectionLost,
+    FolkmootError,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    Unavailable,
+    UsageError,
+)
+
+if TYPE_CHECKING:
+    from folkmoot.views.members import ClusterView, MemberView
+
+POLL_S = 0.2
+ASK_AGAIN_S = 0.02
+COLUMNS = {
+    "node_id": "node",
+    "part": "part",
+    "peer_address": "members at",
+    "client_address": "clients at",
+    "state": "state",
+    "priority": "priority",
+    "zone": "zone",
+}
+
+force_option = click.option(
+    "--force", is_flag=True, help="Proceed even if the remaining members do not respond."
+)
+node_argument = click.argument("node", type=Whole(min=1))
+
+
+@click.group(cls=CliGroup)
+def member() -> None:
+    """List or change cluster members."""
+
+
+@member.command()
+@click.pass_obj
+def ls(options: Options) -> int:
+    """List members with their role, addresses and state.
+
+    The "part" column is voter, learner (replicates the log but does not vote) or joining
+    (becomes a voter after catching up).
+    """
+    from folkmoot.cli.common import running
+
+    return running.run(lambda signals: _ls(options))
+
+
+@member.command()
+@click.argument("address", metavar="HOST:PEERPORT,HOST:CLIENTPORT")
+@click.option("--replaces", type=Whole(min=1), metavar="N", help="Replace member N.")
+@click.option("--reader", is_flag=True, help="Add a non-voting member that serves reads.")
+@click.pass_obj
+def add(options: Options, address: str, replaces: int | None, reader: bool) -> int:
+    """Print the join command for a new server, and wait for it.
+
+    Run the printed command on the host at ADDRESS. The server joins automatically, and this
+    command shows its progress.
+    """
+    from folkmoot.cli.common import running
+
+    return running.run(lambda signals: _add(options, address, replaces, reader=reader))
+
+
+@member.command()
+@node_argument
+@force_option
+@click.pass_obj
+def remove(options: Options, node: int, force: bool) -> int:
+    """Remove the member NODE.
+
+    Its server hands over its work and stops.
+    """
+    return _run(options, "remove_member", node, is_forced=force, done=_is_gone)
+
+
+@member.command()
+@node_argument
+@click.option("--replaces", type=Whole(min=1), metavar="N", help="Replace member N.")
+@click.pass_obj
+def promote(options: Options, node: int, replaces: int | None) -> int:
+    """Make the learner NODE a voter once it has caught up."""
+    return _run(options, "promote_member", node, replaces or 0, done=_votes)
+
+
+@member.command()
+@node_argument
+@force_option
+@click.pass_obj
+def demote(options: Options, node: int, force: bool) -> int:
+    """Make the voter NODE a learner.
+
+    It continues to replicate the log and serve reads.
+    """
+    return _run(
+        options,
+        "demote_member",
+        node,
+        is_forced=force,
+        done=lambda found: found is not None and not found["voter"],
+    )
+
+
+@member.command()
+@click.argument("old", type=Whole(min=1))
+@click.argument("new", type=Whole(min=1))
+@click.pass_obj
+def replace(options: Options, old: int, new: int) -> int:
+    """Replace the member OLD with the learner NEW in one step.
+
+    To replace a failed host when there is no learner, see `folkmoot member add`.
+    """
+    return _run(options, "promote_member", new, old, done=_votes)
+
+
+Row = Mapping[str, Any]
+
+
+def _comes(row: Row) -> bool:
+    return bool(row["voter"] or row["joining"])
+
+
+def _votes(found: Row | None) -> bool:
+    return found is not None and bool(found["voter"])
+
+
+def _run(
+    options: Options,
+    operation: str,
+    node: int,
+    *arguments: object,
+    done: Callable[[Row | None], bool],
+    is_forced: bool | None = None,
+) -> int:
+    from folkmoot.cli.common import running
+
+    last = () if is_forced is None else (is_forced,)
+    change = Change(operation, node, (*arguments, *last), done)
+    return running.run(lambda signals: _change(options, change))
+
+
+@attrs.frozen
+class Change:
+    """One change that is asked for, and when it is over."""
+
+    operation: str
+    node: int
+    arguments: tuple[object, ...]
+    done: Callable[[Row | None], bool]
+
+
+async def _change(options: Options, change: Change) -> int:
+    view = await _look(options)
+    view.member(change.node)
+    while True:
+        entry = await _begin(options, view, change)
+        view = await _until(options, lambda row: row["node_id"] == change.node, change.done, entry)
+        if _entry(view) >= entry:
+            options.applied = "yes"
+            return _show(options, view)
+        options.notice("the leader changed; sending the request to the new leader")
+
+
+async def _begin(options: Options, view: ClusterView, change: Change) -> int:
+    """Ask the leader for a change until it begins it: first, those who are to vote must answer.
+
+    Returns the entry that begins it. Once a request has had no answer, whatever goes wrong is
+    OutcomeUnknown: that request may have begun it.
+    """
+    import anyio
+
+    from folkmoot.cli.common.members import ask_member
+
+    give_up_at = anyio.current_time() + options.timeout
+    with ExitStack() as in_doubt:
+        while True:
+            try:
+                leader, question = _leader(view), (change.node, _entry(view), *change.arguments)
+                entry = await ask_member(
+                    leader, change.operation, *question, timeout_s=options.timeout
+                )
+                if entry:
+                    return int(entry)
+                if anyio.current_time() >= give_up_at:
+                    text = "the leader cannot reach a majority of the proposed voters"
+                    raise Unavailable(text)
+            except ConditionFailed:
+                former, view = _parts(view), await _look(options)
+                if _parts(view) != former or anyio.current_time() >= give_up_at:
+                    raise
+                # A member has said something new of itself: what was decided still holds.
+            except (NotLeader, NoLeader, ConnectionLost) as error:  # another one is about to lead
+                is_unanswered, before = isinstance(error, ConnectionLost), _entry(view)
+                if is_unanswered:
+                    in_doubt.enter_context(_may_have_begun())
+                view = await _look(options)
+                found = next((row for row in _rows(view) if row["node_id"] == change.node), None)
+                if is_unanswered and _entry(view) > before and change.done(found):
+                    return _entry(view)
+                if not view.has_majority:
+                    _leader(view)
+                if anyio.current_time() >= give_up_at:
+                    raise
+            await anyio.sleep(ASK_AGAIN_S)
+
+
+@contextmanager
+def _may_have_begun() -> Iterator[None]:
+    """Let no error say that nothing was applied: a change goes on without this program."""
+    try:
+        yield
+    except FolkmootError as error:
+        if error.applied != "no":
+            raise
+        raise OutcomeUnknown(f"the change may still take effect: {error}") from error
+
+
+async def _add(options: Options, address: str, replaces: int | None, *, reader: bool) -> int:
+    from folkmoot.settings.config_sources import parse_addresses
+
+    peer, client = parse_addresses(address)
+    view = await _look(options)
+    join = ",".join(one.client_address for one in view.members if one.status is not None)
+    more = f" --replaces {replaces}" if replaces else ""
+    more += " --reader" if reader else ""
+    more += " --tls DIR" if options.load().client.tls.directory else ""
+    command = f"folkmoot server --data-dir DIR --address {peer},{client} --join {join}{more}"
+    options.notice(f"start the server there: {command}")
+
+    def is_done(found: Row | None) -> bool:
+        if found is not None and not reader and not _comes(found):
+            node = found["node_id"]
+            raise UsageError(f"member {node} is a learner: `folkmoot member promote {node}`")
+        return found is not None if reader else _votes(found)
+
+    # At a new machine's address there may be the member that it replaces: that one stays down. A
+    # newcomer that has just been named does not answer yet either, but soon.
+    lost = {one.node_id for one in view.members if one.peer_address == peer and not one.status}
+
+    def is_meant(row: Row) -> bool:
+        is_up = row["term"] is not None
+        return row["peer_address"] == peer and (is_up or row["node_id"] not in lost)
+
+    view = await _until(options, is_meant, is_done)
+    if sum(bool(row["voter"]) for row in _rows(view)) == 2:
+        options.notice("with two voters, nothing can be written while one is down: add a third")
+    options.applied = "yes"
+    return _show(options, view)
+
+
+async def _until(
+    options: Options,
+    is_meant: Callable[[Row], bool],
+    done: Callable[[Row | None], bool],
+    entry: int = 0,
+) -> ClusterView:
+    """Look again and again until a change is over; say meanwhile how far it is.
+
+    `entry` began it, if this program did. It may be lost with its leader: then the members that are
+    returned are older than that. Raises OutcomeUnknown where nobody leads for too long, or the
+    change is overtaken.
+    """
+    import anyio
+
+    said, seen, led_at = "", 0, anyio.current_time()
+    while True:
+        try:
+            view = await _look(options)
+            _leader(view)
+        except FolkmootError as error:  # another leader is about to go on with it
+            text = str(error)
+            if anyio.current_time() >= led_at + options.timeout:
+                with _may_have_begun():
+                    raise
+        else:
+            led_at = anyio.current_time()
+            found = next((row for row in _rows(view) if is_meant(row)), None)
+            seen = found["node_id"] if found else seen
+            state = view.best["configuration"]
+            if state["committed"] and not state["joint"]:
+                is_lost = _entry(view) < entry <= view.best["commit_index"]
+                if is_lost or done(found):
+                    return view
+                is_left = seen and found is None
+                if is_left or (_entry(view) >= entry > 0 and found and not found["joining"]):
+                    news = [text for _, about, text in state["news"] if about == seen]
+                    said = "has left" if is_left else "was changed concurrently by another client"
+                    raise OutcomeUnknown(news[-1] if news else f"member {seen} {said}")
+            leaves = f"member {seen} leaves" if seen else "waiting for the members to agree"
+            text = leaves if seen or entry else "waiting for the new server"
+            if found:
+                is_starting = found["joining"] and found["term"] is None
+                text = f"member {seen}: {'does not answer yet' if is_starting else found['state']}"
+        if text != said:
+            options.notice(text)
+            said = text
+        await anyio.sleep(POLL_S)
+
+
+async def joined(options: Options, peer_address: str, check: Callable[[], None]) -> int:
+    """Wait until the server at an address has a vote; return its node id. `check` raises where
+    that is in vain.
+    """
+
+    def is_done(found: Row | None) -> bool:
+        check()
+        return _votes(found)
+
+    view = await _until(options, lambda row: row["peer_address"] == peer_address, is_done)
+    return next(one.node_id for one in view.members if one.peer_address == peer_address)
+
+
+async def leave(options: Options, peer_address: str) -> None:
+    """Remove the member at an address, if there is one."""
+    view = await _look(options)
+    for one in view.members:
+        if one.peer_address == peer_address:
+            await _begin(options, view, Change("remove_member", one.node_id, (False,), _is_gone))
+            await _until(options, lambda row: row["peer_address"] == peer_address, _is_gone)
+
+
+def _is_gone(found: Row | None) -> bool:
+    return found is None
+
+
+def _entry(view: ClusterView) -> int:
+    """The entry that said last who the members are."""
+    return int(view.best["configuration"]["index"])
+
+
+def _parts(view: ClusterView) -> dict[int, str]:
+    return {one.node_id: one.part for one in view.members}
+
+
+def _leader(view: ClusterView) -> MemberView:
+    if view.leader is None:
+        raise NoLeader(_no_leader(view))
+    return view.leader
+
+
+def _no_leader(view: ClusterView) -> str:
+    """Say why nobody leads, and what helps."""
+    text = f"no leader: {view.up} of {len(view.members)} members responded"
+    down = [one.node_id for one in view.members if one.status is None]
+    if not view.has_majority:
+        return (
+            f"{text}, so a majority is missing. If it is permanently lost, see `folkmoot recover "
+            "--help`"
+        )
+    if down and view.best["configuration"]["joint"]:
+        return f"{text}; a membership change in progress also needs {down}"
+    if not down:
+        return (
+            f"{text}. If all addresses have changed, start each server once with the new --member "
+            "list"
+        )
+    return text
+
+
+def _rows(view: ClusterView) -> list[dict[str, Any]]:
+    return [
+        {**one.row(), "part": one.part, "state": one.state, "entry": _entry(view)}
+        for one in view.members
+    ]
+
+
+async def _ls(options: Options) -> int:
+    return _show(options, await _look(options))
+
+
+def _show(options: Options, view: ClusterView) -> int:
+    waiting = view.best["configuration"]["waiting_for"]
+    if waiting:
+        whom = "; ".join(f"member {node_id}: {why}" for node_id, why in waiting.items())
+        options.notice(f"the cluster has not formed yet. It is waiting for {whom}")
+    options.out.table(_rows(view), COLUMNS)
+    if view.leader is None:
+        options.notice(_no_leader(view))
+        return ExitCode.UNAVAILABLE
+    return ExitCode.OK
+
+
+async def _look(options: Options) -> ClusterView:
+    from folkmoot.api.url import addresses_of
+    from folkmoot.cli.common.members import look
+
+    return await look(addresses_of(options.url), timeout_s=min(options.timeout, 1.0))

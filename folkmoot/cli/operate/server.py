@@ -1,0 +1,436 @@
+"""`folkmoot server`: one member of a cluster as a process of its own.
+
+It logs plain lines to standard error, stops gracefully on SIGTERM and SIGINT (a second one stops it
+at once), and where it cannot start or go on it says why in one sentence and exits as
+`folkmoot/cli/common/exits.py` lists.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import threading
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, TextIO, cast
+
+import attrs
+import click
+
+from folkmoot.cli.common.exits import CannotStart, ExitCode, failure_of, leaves
+from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.common.platforms import require_posix
+from folkmoot.core.budget.host import default_memory_reserve
+from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+
+    from folkmoot.cli.common.blocked_output import OutputThread
+    from folkmoot.core.config import NodeConfig
+    from folkmoot.core.state.machine import Machine
+    from folkmoot.node import Node
+
+log = logging.getLogger("folkmoot.server")
+
+WATCH_INTERVAL_S = 0.25
+"""How often the server looks at its own role, to log when it changes."""
+DRAW_INTERVAL_S = 0.1
+"""How often a bar on a terminal is brought up to date."""
+
+_MEMBER_OPTIONS = (
+    click.option("--node-id", type=int, metavar="N", help="This server's member id."),
+    click.option("--cluster", metavar="NAME", help="Cluster name; the same on all members."),
+    click.option("--data-dir", metavar="DIR", help="Directory for the log and snapshots."),
+    click.option(
+        "--member",
+        "members",
+        multiple=True,
+        metavar="N=HOST:PEERPORT,HOST:CLIENTPORT",
+        help="An initial member. Repeat for each one, including this server. Use the same list on "
+        "all.",
+    ),
+    click.option(
+        "--set",
+        "assignments",
+        multiple=True,
+        metavar="NAME=VALUE",
+        help="Override any setting. Repeatable.",
+    ),
+    click.option(
+        "--address",
+        metavar="HOST:PEERPORT,HOST:CLIENTPORT",
+        help="This server's peer and client addresses, if --member is not used.",
+    ),
+    machine_option,
+)
+
+
+def member_options(command: Callable[..., object]) -> Callable[..., object]:
+    """The options that describe one member, as `server` and `snapshot restore` take them."""
+    for option in reversed(_MEMBER_OPTIONS):
+        command = option(command)
+    return command
+
+
+_SERVER_OPTIONS = (
+    click.option(
+        "--join",
+        metavar="HOST:PORT,...",
+        help="Client addresses of a cluster to join if this server has no data yet.",
+    ),
+    click.option("--replaces", type=int, metavar="N", help="With --join: replace member N."),
+    click.option("--reader", is_flag=True, help="With --join: serve reads as a non-voting member."),
+    click.option("--tls", metavar="DIR", help="Directory with this server's certificate."),
+    click.option("--insecure", is_flag=True, help="Allow plaintext on non-loopback addresses."),
+)
+
+
+def server_options(command: Callable[..., object]) -> Callable[..., object]:
+    """All options that `server_config` takes, and --machine."""
+    for option in reversed(_SERVER_OPTIONS):
+        command = option(command)
+    return member_options(command)
+
+
+@click.command(cls=CliCommand)
+@server_options
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    default="info",
+    help="Minimum level to log.  [default info]",
+)
+@click.option("--stop-with-stdin", is_flag=True, hidden=True)
+@click.pass_obj
+def server(
+    options: Options,
+    /,
+    machines: tuple[str, ...],
+    log_level: str,
+    stop_with_stdin: bool,
+    **given: Any,
+) -> int:
+    """Run one server, configured by --config, environment variables and flags.
+
+    \b
+    folkmoot server --data-dir data
+    folkmoot server --config node-1.toml
+    folkmoot server --node-id 1 --data-dir data-1 --tls certs/node-1 \\
+        --member 1=10.0.0.1:7410,10.0.0.1:7400 \\
+        --member 2=10.0.0.2:7410,10.0.0.2:7400 \\
+        --member 3=10.0.0.3:7410,10.0.0.3:7400
+    folkmoot server --data-dir data --address 10.0.0.4:7410,10.0.0.4:7400 \\
+        --join 10.0.0.1:7400 --tls certs/node-4
+
+    With --data-dir alone, the server listens on 127.0.0.1:7400 and also serves shared://DIR.
+
+    With --member, the cluster forms once all initial members are running. With --address alone,
+    the server creates a single-member cluster. With --join, it copies the data of an existing
+    cluster and then becomes a voter.
+
+    On SIGTERM or Ctrl-C, the server transfers leadership, finishes requests in flight, flushes
+    and exits.
+    """
+    import anyio
+
+    from folkmoot.cli.common.blocked_output import STDERR, STDOUT, written_by_thread
+    from folkmoot.cli.common.report import report
+    from folkmoot.cli.common.running import cancel_on_signal
+    from folkmoot.transport.descriptors import raise_limit
+
+    require_posix("a server")
+    config = server_config(options, standalone=True, **given)
+    if stop_with_stdin:
+        threading.Thread(target=_stop_with_stdin, daemon=True).start()
+    raise_limit()
+    # A log collector that stalls must not stop the server.
+    with written_by_thread(STDERR) as errors, written_by_thread(STDOUT) as printed:
+        kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
+        errors.replace_bypasses()
+        printed.replace_bypasses()
+        start_logging(log_level)
+        arguments = config, kinds, options.config, (errors, printed)
+        try:
+            return anyio.run(
+                cancel_on_signal, serve, *arguments, backend_options={"use_uvloop": has_uvloop()}
+            )
+        except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
+            return report(error, as_json=options.json, debug=options.debug)
+
+
+def server_config(
+    options: Options,
+    *,
+    join: str | None,
+    replaces: int | None,
+    reader: bool,
+    tls: str | None,
+    insecure: bool,
+    **member: Any,
+) -> NodeConfig:
+    """Return what a server is started with. Raises ConfigError."""
+    from folkmoot.api.url import SECURE_SCHEME
+
+    more = _joining(join, replaces, reader=reader)
+    more |= {"tls.directory": tls, "tls.insecure": insecure or None}
+    config = member_config(options, more=more, **member)
+    if join and join.startswith(SECURE_SCHEME) and not config.tls.directory:
+        raise click.UsageError(f"--join {join} needs this server's certificate: pass --tls DIR")
+    return config
+
+
+def member_config(
+    options: Options,
+    node_id: int | None,
+    cluster: str | None,
+    data_dir: str | None,
+    members: Sequence[str],
+    assignments: Sequence[str],
+    address: str | None,
+    more: Mapping[str, object] | None = None,
+    *,
+    embedded: bool = False,
+    standalone: bool = False,
+) -> NodeConfig:
+    """Put flags above environment and file. Raises ConfigError, also for what makes no server.
+
+    `embedded`: for the one node of `folkmoot.open(DIR)`, which has no members to name.
+    `standalone`: a data directory without addresses is enough.
+    """
+    from folkmoot.core.errors import ConfigError
+    from folkmoot.settings import config_sources
+
+    peer, client = (None, None) if address is None else config_sources.parse_addresses(address)
+    flags = {"node_id": node_id, "cluster": cluster, "data_dir": data_dir, **(more or {})}
+    flags |= {"peer_address": peer, "client_address": client}
+    given = config_sources.from_assignments(assignments, "--set")
+    given |= config_sources.from_flags(
+        {**flags, "members": tuple(config_sources.parse_member(text) for text in members)}
+    )
+    loaded = options.load(given)
+    config = loaded.node
+    if loaded.given["storage.memory_reserve_bytes"].origin == "default":
+        storage = attrs.evolve(config.storage, memory_reserve_bytes=_memory_reserve())
+        config = attrs.evolve(config, storage=storage)
+    if embedded and config.members:
+        raise ConfigError(
+            "--embedded restores a directory for folkmoot.open(DIR) and cannot be used with members"
+        )
+    if embedded:
+        config = attrs.evolve(config, members=(config.member(),))
+    if not (standalone and config.data_dir):
+        check(config)
+    return config
+
+
+def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[str, object]:
+    """Return the settings of a server that joins."""
+    return {
+        "join.addresses": join,
+        "join.replaces": replaces,
+        "join.votes": False if reader else None,
+    }
+
+
+def _memory_reserve() -> int:
+    from folkmoot.core.server.free_memory import FreeMemory
+
+    return default_memory_reserve(FreeMemory(0)())
+
+
+def check(config: NodeConfig) -> None:
+    """Refuse what is allowed for an embedded node, but makes no sense for a server."""
+    from folkmoot.core.errors import ConfigError
+
+    if config.is_embedded:
+        raise ConfigError(
+            "no members are configured. For a single server, pass --data-dir DIR --address "
+            "127.0.0.1:7410,127.0.0.1:7400. For a cluster, pass --config FILE, or --member for "
+            "each server, or --address with --join"
+        )
+    if config.data_dir is None:
+        raise ConfigError(
+            "no data_dir is configured: pass --data-dir DIR. A server must keep its log and votes "
+            "across restarts"
+        )
+
+
+def has_uvloop() -> bool:
+    """Whether the faster event loop is installed."""
+    from importlib.util import find_spec
+
+    return find_spec("uvloop") is not None
+
+
+class _ErrorOutput:
+    """Standard error as it is at the moment: a bar takes its place, and lines go above it."""
+
+    def write(self, text: str) -> int:
+        """Write it there."""
+        return sys.stderr.write(text)
+
+    def flush(self) -> None:
+        """Let it be seen."""
+        sys.stderr.flush()
+
+
+def start_logging(level: str) -> None:
+    """Log plain lines to standard error."""
+    logging.basicConfig(
+        stream=cast("TextIO", _ErrorOutput()),
+        level=level.upper(),
+        format="%(asctime)s %(levelname)-7s %(message)s",
+    )
+
+
+def _stop_with_stdin() -> None:
+    """Stop when standard input ends: the process that started this server is gone."""
+    while os.read(0, 4096):
+        pass
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+async def serve(
+    config: NodeConfig,
+    machines: Sequence[type[Machine]],
+    config_file: str | None,
+    outputs: Sequence[OutputThread],
+) -> int:
+    """Run the node until it is told to stop or has to. Raises what stopped it."""
+    import anyio
+
+    from folkmoot.core.errors import ConfigError
+    from folkmoot.core.state.machine_faults import MachineMissing
+    from folkmoot.node import Node
+    from folkmoot.shared.standalone import StandaloneNode
+
+    collect_rarely()
+    node = (StandaloneNode if config.is_embedded else Node)(config, machines=machines)
+    try:
+        async with _shown(node), node, anyio.create_task_group() as tasks:
+            set_aside()
+            _log_start(node)
+            tasks.start_soon(_log_changes, node)
+            tasks.start_soon(keep_giving_back)
+            tasks.start_soon(_stop_on_signal, node, outputs)
+            await node.wait_stopped()
+            tasks.cancel_scope.cancel()
+    except Exception as error:
+        # The configuration itself was good: what is wrong is this computer, as an address in use.
+        for leaf in leaves(error):
+            if isinstance(leaf, ConfigError) and not isinstance(leaf, MachineMissing):
+                raise CannotStart(str(leaf)) from error
+        _tell_way_out(config, machines, config_file, error)
+        raise
+    log.info("stopped")
+    return ExitCode.OK
+
+
+def _tell_way_out(
+    config: NodeConfig,
+    machines: Sequence[type[Machine]],
+    config_file: str | None,
+    error: BaseException,
+) -> None:
+    """Where the program itself has failed, say how to find out whether an entry is the cause."""
+    from folkmoot.core.state.machine_faults import Outvoted
+
+    failure, is_told = failure_of(error), any(isinstance(one, Outvoted) for one in leaves(error))
+    if not is_told and (failure is None or failure.exit_code == ExitCode.INTERNAL):
+        given = [f"--machine {one.__module__}:{one.__qualname__}" for one in machines]
+        if config_file is not None:
+            given.insert(0, f"--config {config_file}")
+        log.error(
+            "if this happens on every start, a log entry is the cause; to find it, run: %s",
+            typed(" ".join(["folkmoot log check", str(config.data_dir), *given])),
+        )
+
+
+@asynccontextmanager
+async def _shown(node: Node) -> AsyncIterator[None]:
+    """On a terminal, draw a bar while the node restores its state or receives it."""
+    import anyio
+
+    if not sys.stderr.isatty():
+        yield  # the log says it
+        return
+    logging.getLogger("folkmoot.progress").disabled = True
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(_draw, node)
+        yield
+        tasks.cancel_scope.cancel()
+
+
+async def _draw(node: Node) -> None:
+    import anyio
+
+    from folkmoot.cli.common.progress_bar import Bars
+
+    bars = Bars()
+    try:
+        while True:
+            bars.show(node.progress)
+            await anyio.sleep(DRAW_INTERVAL_S)
+    finally:
+        bars.close()
+
+
+async def _stop_on_signal(node: Node, outputs: Sequence[OutputThread]) -> None:
+    import anyio
+
+    from folkmoot.cli.common.blocked_output import flush_log_handlers
+    from folkmoot.cli.common.running import heeded
+
+    to_stop = heeded((signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
+    with anyio.open_signal_receiver(*to_stop) as signals:
+        stopping = False
+        async with anyio.create_task_group() as tasks:
+            async for number in signals:
+                if stopping:
+                    log.warning("%s again: stopping at once", signal.Signals(number).name)
+                    flush_log_handlers()
+                    for output in outputs:
+                        output.finish()
+                    os._exit(128 + number)
+                stopping = True
+                log.info("%s: stopping", signal.Signals(number).name)
+                tasks.start_soon(node.stop)
+
+
+def _log_start(node: Node) -> None:
+    config = node.config
+    status = node.status()
+    log.info("node %d of cluster %r, process %d", status["node_id"], config.cluster, os.getpid())
+    log.info("clients at %s, members at %s", node.client_address, node.peer_address or "-")
+    if node.admin_url:
+        log.info("page, metrics and health at %s", node.admin_url)
+    log.info(
+        "data in %s: term %d, last index %d", config.data_dir, status["term"], status["last_index"]
+    )
+
+
+async def _log_changes(node: Node) -> None:
+    """Log when the role, the term or the leader changes."""
+    import anyio
+
+    before: dict[str, object] = {}
+    while True:
+        status = node.status()
+        now = {key: status[key] for key in ("role", "term", "leader")}
+        if now != before:
+            log.info("%s", _standing(**now))
+            before = now
+        await anyio.sleep(WATCH_INTERVAL_S)
+
+
+def _standing(role: str, term: int, leader: int | None) -> str:
+    if role == "leader":
+        return f"leading in term {term}"
+    if leader:
+        return f"{role} in term {term}, led by node {leader}"
+    does = "waiting for a leader" if role == "follower" else "asking the other members for votes"
+    return f"{does}, in term {term}"

@@ -1,0 +1,125 @@
+"""`session show` and `session end`: what one session owns, and an end to it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.options import CliCommand, CliGroup, Options
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.output import Output
+
+_session_id = click.argument("session_id", metavar="ID", type=Whole(1, 2**63 - 1))
+
+
+@click.group(cls=CliGroup)
+def session() -> None:
+    """Inspect or end a client session. Requires the `admin` permission on `*`.
+
+    \b
+    folkmoot status --sessions      lists their ids
+    folkmoot session show 17
+    folkmoot session end 17
+    """
+
+
+@session.command(cls=CliCommand)
+@_session_id
+@click.pass_obj
+def show(options: Options, session_id: int) -> int:
+    """Show a session's client, grants, waits and watches.
+
+    Piped output has one name and value per line, then a line for each thing the session owns:
+    "owns", name, type, kind, count. Exits with 1 if the session does not exist.
+    """
+    from folkmoot.api.url import addresses_of
+    from folkmoot.cli.common import running
+    from folkmoot.cli.common.members import ask_member, look
+
+    async def main(signals: running.Signals) -> int:
+        # Without a session of its own: a cluster in trouble may give none.
+        view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+        member = view.leader or next((one for one in view.members if one.status), view.members[0])
+        if view.leader is None:
+            options.notice(
+                f"the leader is unavailable: showing what member {member.node_id} last knew"
+            )
+        rows = await ask_member(
+            member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
+        )
+        if not rows or rows[0]["session_id"] != session_id:  # it answers with the next one
+            raise _absent(session_id)
+        _print(options.out, rows[0])
+        if rows[0]["is_cut"]:
+            options.notice("it may own more than is listed")
+        return ExitCode.OK
+
+    return running.run(main)
+
+
+@session.command(cls=CliCommand)
+@_session_id
+@click.pass_obj
+def end(options: Options, session_id: int) -> int:
+    """End the session ID.
+
+    If its client is still running, it is notified and opens a new session. Locks are released
+    only after the session timeout, so holders never overlap. Exits with 1 if the session does
+    not exist.
+    """
+    import attrs
+
+    from folkmoot.cli.common import running
+    from folkmoot.cli.common.connect import connected
+    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.types import OPERATOR_SUFFIX
+
+    async def use(cluster: Cluster) -> int:
+        if session_id == cluster.client.session_id:  # there was none when it was typed
+            raise _absent(session_id)
+        has_ended = await cluster.client.directory.command(
+            Directory.end_session, session_id, timeout=options.timeout
+        )
+        if not has_ended:
+            raise _absent(session_id)
+        options.applied = "yes"
+        text = f"ended session {session_id}: its locks will be released after its timeout"
+        options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
+        return ExitCode.OK
+
+    async def main(signals: running.Signals) -> int:
+        client = attrs.evolve(options.load().client, name=f"folkmoot session end{OPERATOR_SUFFIX}")
+        async with connected(options, client) as cluster:
+            return await use(cluster)
+
+    return running.run(main)
+
+
+def _absent(session_id: int) -> Absent:
+    return Absent(f"there is no session {session_id}: `folkmoot status --sessions` lists them")
+
+
+def _print(out: Output, found: Mapping[str, Any]) -> None:
+    if out.as_json:
+        out.show(found)
+        return
+    for label, value in found.items():
+        if label not in ("owns", "is_cut"):
+            out.field(label, value)
+    rows = [
+        {"name": one["name"], "type": one["type"], "what": what, "count": count}
+        for one in found["owns"]
+        for what, count in one["counts"].items()
+    ]
+    if out.is_terminal:
+        columns = {"name": "resource", "type": "type", "what": "what", "count": "how many"}
+        out.table(rows, columns, right=["count"], empty="It owns nothing.")
+    else:
+        for row in rows:
+            out.event(row, ["owns", *row.values()])

@@ -1,0 +1,277 @@
+"""`folkmoot status`: how each member is, once or again and again."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import Number
+from folkmoot.cli.common.catching_up import bars
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.views.units import duration, size
+
+if TYPE_CHECKING:
+    from rich.console import RenderableType
+
+    from folkmoot.views.members import ClusterView, MemberView
+
+ASK_TIMEOUT_S = 1.0
+"""A member that has not answered by then is shown as down."""
+
+COLUMNS = {
+    "node": "node",
+    "role": "role",
+    "client_address": "clients at",
+    "term": "term",
+    "commit_index": "commit",
+    "applied_index": "applied",
+    "lag": "lag",
+    "clients": "clients",
+    "uptime": "up for",
+    "free": "disk free",
+    "trouble": "trouble",
+    "catching_up": "catching up",
+}
+_EXPENDABLE = ("applied_index", "term", "uptime", "clients", "commit_index", "free", "lag")
+"""What a narrow terminal does without, the first ones first."""
+_RIGHT = ("node", "term", "commit_index", "applied_index", "lag", "clients", "uptime", "free")
+_COLOUR = {
+    "leader": "bold green",
+    "down": "bold red",
+    "candidate": "yellow",
+    "pre_candidate": "yellow",
+}
+_HEALTH = {
+    "healthy": "green",
+    "degraded": "yellow",
+    "catching up": "yellow",
+    "disk low": "red",
+    "memory low": "red",
+    "no leader": "red",
+    "down": "red",
+}
+SESSIONS_SHOWN = 1000
+
+
+@click.command(cls=CliCommand)
+@click.option("--watch", is_flag=True, help="Refresh until Ctrl-C.")
+@click.option(
+    "--interval",
+    type=Number(min=0.1),
+    default=1.0,
+    metavar="SECONDS",
+    help="Refresh interval for --watch.  [default 1]",
+)
+@click.option("--sessions", is_flag=True, help="List the open sessions instead.")
+@click.pass_obj
+def status(options: Options, watch: bool, interval: float, sessions: bool) -> int:
+    """Show each member's role, term, commit index, lag and load.
+
+    Queries each member directly, so it also works without a leader. A member that is receiving a
+    snapshot has a progress bar. Exits with 0 if the cluster is available, even with a member
+    down, and with 69 if there is no leader or no server responds.
+
+    Piped columns: node, role, address, term, commit index, applied index, lag, clients, uptime,
+    free disk space, problems, catch-up progress.
+
+    Piped columns with --sessions: session, client name, origin, timeout (ms), idle time (ms),
+    pending events, open resources, TLS identity.
+    """
+    from folkmoot.cli.common import running
+
+    if sessions and watch:
+        raise click.UsageError("--watch cannot be used with --sessions")
+
+    async def show(signals: running.Signals) -> int:
+        if sessions:
+            return await show_sessions(options)
+        return await (watch_members(options, interval) if watch else show_members(options))
+
+    return running.run(show, is_stream=watch)
+
+
+async def show_members(options: Options) -> int:
+    """Print the members once."""
+    from folkmoot.api.url import shared_path
+
+    server = None
+    if (root := shared_path(options.url)) is not None:
+        from folkmoot.cli.common.shared_directory import describe_server
+
+        server = await describe_server(root, options.timeout)
+    view = await _look(options)
+    out = options.out
+    shared = server and {**server, "clients": (await _sessions(options, view))[1]}
+    if out.as_json:
+        out.show(view.as_data() | ({"shared": shared} if shared else {}))
+    elif out.is_terminal:
+        out.console().print(render(view))
+    else:
+        out.table(rows(view), COLUMNS)
+    if shared:
+        _show_processes(options, shared)
+    return ExitCode.OK if view.leader else ExitCode.UNAVAILABLE
+
+
+def _show_processes(options: Options, shared: Mapping[str, Any]) -> None:
+    kind = "a background server" if shared["background"] else "`folkmoot server`"
+    options.notice(f"served by {kind}, pid {shared['pid']}")
+    for client in shared["clients"]:
+        options.notice(f"client {client['name']!r}, session {client['session_id']}")
+
+
+async def watch_members(options: Options, interval_s: float) -> int:
+    """Print the members again and again; on a terminal in place."""
+    import anyio
+
+    out = options.out
+    if not out.is_terminal:
+        while True:
+            view = await _look(options)
+            if out.as_json:
+                out.event(view.as_data(), ())
+            else:
+                out.table(rows(view), COLUMNS)
+            await anyio.sleep(interval_s)
+
+    from rich.live import Live
+
+    rate = Rate()
+    with Live(console=out.console(), auto_refresh=False, transient=False) as live:
+        while True:
+            view = await _look(options)
+            live.update(render(view, rate.of(view, time.monotonic())), refresh=True)
+            await anyio.sleep(interval_s)
+
+
+async def _sessions(
+    options: Options, view: ClusterView
+) -> tuple[MemberView, list[dict[str, object]]]:
+    """Return the sessions that the leader knows, or else the first server that answers."""
+    from folkmoot.cli.common.members import ask_member
+
+    member = view.leader or next(member for member in view.members if member.status)
+    found: list[dict[str, object]] = await ask_member(
+        member, "sessions", SESSIONS_SHOWN, timeout_s=options.timeout, or_any=True
+    )
+    return member, found
+
+
+async def show_sessions(options: Options) -> int:
+    """Print the open sessions."""
+    member, found = await _sessions(options, await _look(options))
+    columns = {
+        "session_id": "session",
+        "name": "client",
+        "origin": "from",
+        "timeout_ms": "timeout ms",
+        "silent_ms": "silent ms",
+        "pending_events": "events waiting",
+        "open_resources": "resources open",
+        "identity": "identity",
+    }
+    if options.out.is_terminal:  # a narrow one leaves out the last columns; scripts count them
+        columns = {"session_id": "session", "identity": "identity"} | columns
+    numbers = set(columns) - {"identity", "name", "origin"}
+    options.out.table(found, columns, right=numbers, empty="No session is open.")
+    if member.status and member.status["sessions"] > len(found) == SESSIONS_SHOWN:
+        options.notice(f"showing {len(found)} of {member.status['sessions']} sessions")
+    return ExitCode.OK
+
+
+async def _look(options: Options) -> ClusterView:
+    from folkmoot.api.url import addresses_of
+    from folkmoot.cli.common.members import look
+
+    return await look(addresses_of(options.url), timeout_s=min(options.timeout, ASK_TIMEOUT_S))
+
+
+class Rate:
+    """Commits per second, between one look and the next."""
+
+    def __init__(self) -> None:
+        self._before: tuple[float, int] | None = None
+
+    def of(self, view: ClusterView, now: float) -> float | None:
+        """The rate since the last call; None the first time, and where it is not known."""
+        commit = view.best.get("commit_index")
+        before, self._before = self._before, None if commit is None else (now, int(commit))
+        if before is None or self._before is None or now <= before[0]:
+            return None
+        return max(0.0, (self._before[1] - before[1]) / (now - before[0]))
+
+
+def rows(view: ClusterView) -> list[dict[str, object]]:
+    """The members as rows of COLUMNS."""
+    return [
+        {
+            **row,
+            "node": row["node_id"],
+            "uptime": duration(row["uptime_s"]),
+            "free": size(row["free_bytes"]),
+        }
+        for row in (member.row() for member in view.members)
+    ]
+
+
+def render(
+    view: ClusterView, commits_per_s: float | None = None, *, with_trouble: bool = True
+) -> RenderableType:
+    """The members for a terminal: one line on the whole, then a table."""
+    from rich.console import Group
+    from rich.text import Text
+
+    best = view.best
+    parts: list[tuple[str, str]] = [
+        (f"{best.get('cluster', '?')}", "bold"),
+        (view.health, f"bold {_HEALTH[view.health]}"),
+        (f"{view.up} of {len(view.members)} up", ""),
+    ]
+    if view.leader is not None:
+        parts.append((f"node {view.leader.node_id} leads term {best['term']}", ""))
+    if best.get("epoch"):
+        parts.append((f"epoch {best['epoch']}", ""))
+    parts += [(f"{best[key]} {key}", "") for key in ("sessions", "resources") if best]
+    if best.get("broken"):
+        parts.append((f"{best['broken']} of them broken: {typed('folkmoot ls')}", "bold red"))
+    if any(one.status and one.status.get("differing") for one in view.members):
+        parts.append((f"states differ: {typed('folkmoot doctor')}", "bold red"))
+    if commits_per_s is not None:
+        parts.append((f"{commits_per_s:,.0f} commits/s", ""))
+    line = Text(" · ").join(Text(text, style) for text, style in parts)
+    catching_up = bars(view.members)
+    space = [Text()] if catching_up else []
+    return Group(line, Text(), _table(view, with_trouble), *space, *catching_up)
+
+
+def _table(view: ClusterView, with_trouble: bool) -> RenderableType:
+    from rich.text import Text
+
+    from folkmoot.cli.common.tables import FittingTable
+
+    found = rows(view)
+    troubled = with_trouble and any(row["trouble"] for row in found)
+    left_out = {"catching_up"} if troubled else {"catching_up", "trouble"}  # that has bars
+    columns = {key: title for key, title in COLUMNS.items() if key not in left_out}
+
+    def cell(row: Mapping[str, Any], key: str) -> Text:
+        style = _COLOUR.get(row["role"], "") if key in ("node", "role", "trouble") else ""
+        return Text(_cell(key, row[key]), style)
+
+    return FittingTable(
+        columns,
+        [{key: cell(row, key) for key in columns} for row in found],
+        right=_RIGHT,
+        expendable=_EXPENDABLE,
+    )
+
+
+def _cell(key: str, value: object) -> str:
+    if value in (None, ""):
+        return "" if key == "trouble" else "-"
+    return f"{value:,}" if isinstance(value, int) else str(value)

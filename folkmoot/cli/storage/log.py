@@ -1,0 +1,452 @@
+"""`folkmoot log`: a member's data directory, offline.
+
+`inspect` and `verify` neither write, nor take the directory's LOCK, so they may look at the
+directory of a running server too; that is told then. `check` and `quarantine` are for a server that
+cannot start, and take it; `replay` does, too.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole, moment
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.options import CliGroup, Options
+from folkmoot.views.units import size
+
+if TYPE_CHECKING:
+    from folkmoot.cli.storage.log_check import Heard
+    from folkmoot.core.storage.examination import Examination, ExaminedFile, Finding
+    from folkmoot.core.storage.files import DirectoryFiles
+    from folkmoot.core.storage.segment import Segment
+
+SEGMENT_COLUMNS = {
+    "segment": "segment",
+    "first_index": "first",
+    "last_index": "last",
+    "batches": "batches",
+    "entries": "entries",
+    "size": "size",
+    "sealed": "sealed",
+}
+FILE_COLUMNS = {
+    "file": "snapshot file",
+    "first_index": "first",
+    "last_index": "last",
+    "records": "records",
+    "entries": "entries",
+    "live": "live",
+    "dead_share": "dead",
+    "size": "size",
+}
+FINDING_COLUMNS = {"file": "file", "offset": "offset", "kind": "kind", "what": "what"}
+ASKING = (
+    "ls",
+    "inspect",
+    "explain",
+    "locks",
+    "get",
+    "keys",
+    "items",
+    "value",
+    "counter",
+    "ids",
+    "group",
+    "registry",
+)
+"""The commands that `replay` can answer."""
+_RIGHT = {*SEGMENT_COLUMNS, *FILE_COLUMNS, "offset"} - {"segment", "file", "sealed"}
+
+
+@click.group(cls=CliGroup)
+def log() -> None:
+    """Inspect a member's data directory, or find out why its server cannot start."""
+
+
+@log.command()
+@click.argument("directory", type=click.Path(path_type=Path))
+@click.option("--entries", is_flag=True, help="List log batches and their entries instead.")
+@click.option(
+    "--from",
+    "first",
+    type=int,
+    default=1,
+    metavar="INDEX",
+    help="With --entries: first index to list.",
+)
+@click.option("--values", is_flag=True, help="With --entries: include operation arguments.")
+@click.pass_obj
+def inspect(options: Options, directory: Path, entries: bool, first: int, values: bool) -> int:
+    """Show the log, snapshot, term and vote in DIRECTORY.
+
+    Reads and verifies all data. Lists any corruption and exits with 74.
+
+    Piped output has one line per field, per segment ("segment", name, first, last, batches,
+    entries, bytes, sealed), per snapshot file ("snapshot", name, first, last, records, entries,
+    live, dead share, bytes) and per finding ("found", file, offset, kind, description).
+    """
+    found, files = _examined(options, directory)
+    if entries:
+        from folkmoot.cli.storage.log_entries import show_entries
+
+        show_entries(options, files, found, first, values=values)
+        _tell_findings(options, found.findings)
+    else:
+        _show(options, directory, found)
+    return _exit_code(found)
+
+
+@log.command()
+@click.argument("directory", type=click.Path(path_type=Path))
+@click.pass_obj
+def verify(options: Options, directory: Path) -> int:
+    """Verify every checksum in DIRECTORY.
+
+    Checks the hard state, MANIFEST, log segments and their checksum chain, and snapshot files.
+    Lists each problem with its file and offset. Exits with 74 if data is corrupt, and with 0
+    otherwise.
+
+    Problems that the next start fixes automatically, such as a torn final write that was never
+    acknowledged, are listed as "repairable" and do not count as corruption.
+    """
+    found, _ = _examined(options, directory)
+    rows = _finding_rows(found)
+    out = options.out
+    if out.as_json:
+        out.show(_with_aliases({**_summary(directory, found), "findings": rows}))
+    else:
+        out.table(rows, FINDING_COLUMNS, right=["offset"], empty=f"{directory}: all of it verifies")
+    return _exit_code(found)
+
+
+@log.command()
+@click.argument("directory", type=click.Path(path_type=Path))
+@machine_option
+@click.option("--singly-from", type=int, hidden=True)
+@click.pass_obj
+def check(
+    options: Options, directory: Path, machines: tuple[str, ...], singly_from: int | None
+) -> int:
+    """Find the log entry that crashes a server.
+
+    Replays the log in DIRECTORY without modifying it. Stop the server first, and pass its
+    --config and --machine options. The replay takes as much time and memory as a server start.
+
+    If an entry cannot be applied, prints its index, operation and error, and exits with 70.
+    """
+    from folkmoot.cli.storage import log_check
+
+    if singly_from is not None:
+        kinds = [load_machine(text) for text in machines]
+        return log_check.replay_aloud(options, directory, kinds, singly_from)
+    more = [part for text in machines for part in ("--machine", text)]
+    more += ["--config", options.config] if options.config else []
+    more += ["--json"] if options.json else []
+    heard = log_check.find_fault(options, directory, more)
+    if not heard.fault:
+        for name, why in heard.broken.items():
+            options.notice(
+                f"with these machines {name!r} is broken: {why}. If it works on the other "
+                "members, a server would stop at this entry"
+            )
+        if heard.code == ExitCode.OK:
+            options.out.show(
+                {"directory": str(directory), "fault": None, "broken": heard.broken},
+                f"{directory}: all of its log can be applied",
+            )
+        return heard.code
+    _show_fault(options, directory, heard)
+    return ExitCode.INTERNAL
+
+
+@log.command(context_settings={"ignore_unknown_options": True})
+@click.argument("directory", type=click.Path(path_type=Path))
+@click.option(
+    "--until",
+    callback=moment,
+    metavar="INDEX|TIME",
+    help="Last log index to apply, or a time such as 2026-12-24T03:00:11.  [default: all]",
+)
+@machine_option
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@click.pass_obj
+def replay(
+    options: Options,
+    directory: Path,
+    until: int | datetime | None,
+    machines: tuple[str, ...],
+    command: tuple[str, ...],
+) -> int:
+    """Query the state at an earlier log index or time.
+
+    COMMAND is ls (the default), inspect, explain, locks, get, keys, items, counter, group or
+    registry. Stop the server first, or use a copy of its data directory. DIRECTORY is not
+    modified. State from before the last compaction is not available.
+    """
+    from folkmoot.cli.app import program
+    from folkmoot.cli.storage.offline import stopped_member
+    from folkmoot.cli.storage.past import past_cluster, state_as_of
+    from folkmoot.core.storage.memory import MemoryFiles
+
+    words = [*command] or ["ls"]
+    if words[0] not in ASKING:
+        raise click.UsageError(
+            f"{words[0]!r} cannot be used with `log replay`: use one of {', '.join(ASKING)}"
+        )
+    kinds = [load_machine(text) for text in machines]
+    with stopped_member(options, directory, kinds, MemoryFiles()) as member:
+        options.past = past_cluster(state_as_of(options, member, until))
+    with program.make_context(program.name, words, obj=options) as context:
+        return int(program.invoke(context))
+
+
+@log.command()
+@click.argument("directory", type=click.Path(path_type=Path))
+@click.argument("index", type=Whole(min=1))
+@click.argument("resource", type=Whole(min=0))
+@click.argument("call")
+@click.pass_obj
+def quarantine(options: Options, directory: Path, index: int, resource: int, call: str) -> int:
+    """Quarantine a resource that crashes the servers.
+
+    Stop all servers. Run the command printed by `folkmoot log check` for EVERY member, changing
+    only DIRECTORY, then start the servers. The resource is marked as broken and its contents are
+    lost. Other resources are not affected. It is safe to repeat the command.
+
+    INDEX is the log index, RESOURCE the resource id, and CALL the state machine call that
+    failed.
+    """
+    from folkmoot.cli.storage.log_quarantine import quarantine as mark
+
+    is_new = mark(options, directory, index, resource, call)
+    data = {"directory": str(directory), "index": index, "resource_id": resource, "new": is_new}
+    done = "marked" if is_new else "was marked already"
+    options.applied = "yes"
+    options.out.show(data, f"{directory}: {done}")
+    options.notice("do the same for every other member, then start them all")
+    return ExitCode.OK
+
+
+def _show_fault(options: Options, directory: Path, heard: Heard) -> None:
+    """Say what was found, and what to do."""
+    from folkmoot.cli.common.invocation import typed
+    from folkmoot.cli.storage.log_quarantine import command_line
+
+    found = {"directory": str(directory), **(heard.entry or {}), "fault": heard.fault}
+    line = command_line(str(directory), *heard.mark[:3]) if heard.mark else None
+    found["next"] = line and typed(line)
+    if options.json:
+        options.out.show(found)
+        return
+    for label, value in found.items():
+        options.out.field(label, value)
+    options.notice(_what_to_do(heard))
+
+
+def _what_to_do(heard: Heard) -> str:
+    if heard.mark:
+        return (
+            "to continue without this resource, stop all servers, run the `next` command on each "
+            "member's directory, and restart them"
+        )
+    if heard.entry:
+        return (
+            "no single resource caused this; `folkmoot snapshot save FILE --data` saves the state "
+            "before this entry, for a new cluster"
+        )
+    return (
+        "the replay failed before it reached the log: the state may need more memory than this "
+        "host has"
+    )
+
+
+def _exit_code(found: Examination) -> int:
+    return ExitCode.STORAGE if found.is_damaged else ExitCode.OK
+
+
+def _examined(options: Options, directory: Path) -> tuple[Examination, DirectoryFiles]:
+    """Read all of it. Raises UsageError for what is no data directory."""
+    from folkmoot.cli.common.progress_bar import progress
+    from folkmoot.core.errors import UsageError
+    from folkmoot.core.storage.examination import examine, size_bytes_of
+    from folkmoot.core.storage.files import DirectoryFiles
+    from folkmoot.core.storage.keyring import Keyring
+
+    if not any((directory / name).exists() for name in ("MANIFEST", "hard_state", "log")):
+        raise UsageError(
+            f"{directory} is not a Folkmoot data directory: specify a server's data_dir"
+        )
+    holder = holder_of(directory)
+    if holder:
+        options.notice(f"in use by {holder}: writes in progress may appear torn")
+    files = DirectoryFiles(directory, Keyring.load(options.load().node.storage.keyring))
+    with progress(options, "verifying", size_bytes_of(files)) as bar:
+        for found in examine(files):
+            bar.update(found.read_bytes)
+    return found, files
+
+
+def holder_of(directory: Path) -> str:
+    """Say which process has the directory, if one on this machine seems to; LOCK is not touched."""
+    try:
+        text = (directory / "LOCK").read_text(errors="replace").strip()
+        _, pid, _, host, *_ = text.split()
+        is_here = host == socket.gethostname() and is_running(int(pid))
+    except (OSError, ValueError):
+        return ""
+    return text if is_here else ""
+
+
+def is_running(pid: int) -> bool:
+    """Say whether there is such a process, of whatever user."""
+    with suppress(OSError):  # a detached server stays a zombie until init reaps it
+        if b"\nState:\tZ" in Path(f"/proc/{pid}/status").read_bytes():
+            return False
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        return True
+    return True
+
+
+# -- what is shown ---------------------------------------------------------------------------------
+
+
+def _show(options: Options, directory: Path, found: Examination) -> None:
+    out = options.out
+    segments, files = _segment_rows(found), _file_rows(found)
+    summary = _summary(directory, found)
+    if out.as_json:
+        findings = _finding_rows(found)
+        details = {"segments": segments, "snapshot": files, "findings": findings}
+        out.show(_with_aliases({**summary, **details}))
+        return
+    for label, value in summary.items():
+        out.field(label, value)
+    if out.is_terminal:
+        out.line("")
+        out.table(segments, SEGMENT_COLUMNS, right=_RIGHT, empty="There is no log.")
+        if files:
+            out.line("")
+            out.table(files, FILE_COLUMNS, right=_RIGHT)
+        if found.findings:
+            out.line("")
+            out.table(_finding_rows(found), FINDING_COLUMNS, right=_RIGHT)
+        return
+    for label, rows in (
+        ("segment", segments),
+        ("snapshot", files),
+        ("found", _finding_rows(found)),
+    ):
+        for row in rows:
+            out.event(row, [label, *(value for key, value in row.items() if key != "size")])
+
+
+def _summary(directory: Path, found: Examination) -> dict[str, object]:
+    known, state = found.manifest, found.hard_state
+    last = max((one.segment for one in found.segments if one.segment), key=_end, default=None)
+    trimmable = found.trimmable
+    return {
+        "directory": str(directory),
+        "cluster_id": known.cluster_id.hex() if known else None,
+        "node_id": known.node_id if known else None,
+        "epoch": known.epoch if known else None,
+        "term": state.term if state else None,
+        "voted_for": state.voted_for if state else None,
+        "compaction_index": known.compaction.index if known else None,
+        "log_first_index": known.start.index + 1 if known else None,
+        "log_last_index": last.last_index if last else None,
+        "log_last_term": last.last_term if last else None,
+        "log_bytes": sum(one.size_bytes for one in found.segments),
+        "snapshot_bytes": sum(one.entry.end for one in found.files),
+        "trimmable_segments": len(trimmable),
+        "trimmable_bytes": sum(one.size_bytes for one in trimmable),
+        "damage": sum(one.is_damage for one in found.findings),
+    }
+
+
+def _with_aliases(document: dict[str, object]) -> dict[str, object]:
+    """Add the JSON field names that scripts written for an earlier release read."""
+    aliases = {"prefix": "snapshot", "prefix_bytes": "snapshot_bytes"}
+    return document | {old: document[new] for old, new in aliases.items() if new in document}
+
+
+def _end(segment: Segment) -> int:
+    return segment.last_index
+
+
+def _segment_rows(found: Examination) -> list[dict[str, object]]:
+    from folkmoot.core.storage.segment import segment_name
+
+    return [
+        {
+            "segment": segment_name(one.entry.segment_id),
+            "first_index": one.entry.first_index,
+            "last_index": one.segment.last_index if one.segment else None,
+            "batches": len(one.segment.firsts) if one.segment else None,
+            "entries": one.entries,
+            "size_bytes": one.size_bytes,
+            "size": size(one.size_bytes),
+            "sealed": one.is_sealed,
+        }
+        for one in found.segments
+    ]
+
+
+def _file_rows(found: Examination) -> list[dict[str, object]]:
+    from folkmoot.core.storage.snapshot_file import file_name
+
+    return [
+        {
+            "file": file_name(one.entry.kind, one.entry.file_id),
+            "first_index": one.entry.first_index,
+            "last_index": one.entry.last_index,
+            "records": one.records,
+            "entries": one.entries,
+            "live": one.live,
+            "dead_share": _dead_share(one),
+            "size_bytes": one.entry.end,
+            "size": size(one.entry.end),
+        }
+        for one in found.files
+    ]
+
+
+def _dead_share(one: ExaminedFile) -> float | None:
+    if one.live_bytes is None or not one.total_bytes:
+        return None
+    return round(1 - one.live_bytes / one.total_bytes, 3)
+
+
+def _finding_rows(found: Examination) -> list[dict[str, object]]:
+    return [
+        {
+            "file": one.file,
+            "offset": one.offset,
+            "kind": "damage" if one.is_damage else "repairable",
+            "what": one.what,
+        }
+        for one in found.findings
+    ]
+
+
+def _tell_findings(options: Options, findings: list[Finding]) -> None:
+    """Tell what a listing has no place for. Raises StorageCorrupt where anything is damaged."""
+    from folkmoot.core.errors import StorageCorrupt
+
+    texts = {one: f"{one.file} at offset {one.offset}: {one.what}" for one in findings}
+    for one in findings:
+        if not one.is_damage:
+            options.notice(texts[one])
+    if damage := [texts[one] for one in findings if one.is_damage]:
+        raise StorageCorrupt("; ".join(damage))

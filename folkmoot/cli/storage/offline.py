@@ -1,0 +1,163 @@
+"""A member that is stopped: its data directory, opened as its server would, and left as it is.
+
+Where an entry of the log stops a server, `replayed` leaves out as little as it can: the resource
+whose machine fails there; or, where no machine is at fault, that entry and all behind it.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import attrs
+
+from folkmoot.cli.common.progress_bar import progress
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import UsageError
+from folkmoot.core.server.replay import EntryFault, Replay, cut_before
+from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
+from folkmoot.core.storage import manifest
+from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.keyring import Keyring
+from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.scratch_copy import OverlayFiles
+from folkmoot.primitives import BUILTIN_MACHINES
+
+if TYPE_CHECKING:
+    from folkmoot.cli.common.options import Options
+
+
+@attrs.frozen
+class StoppedMember:
+    """The machines and limits that a log is replayed with."""
+
+    store: LogStore
+    """Changes to it go to a scratch copy."""
+    config: NodeConfig
+    registry: Registry
+
+    @property
+    def log_entries(self) -> int:
+        """How many entries its log has behind the compacted state."""
+        return self.store.last_index - self.store.compaction.index
+
+    def replay(self) -> Replay:
+        """Begin to replay its log."""
+        return Replay(self.store, self.config, self.registry)
+
+    def cut_before(self, index: int) -> str:
+        """Let the log end before an entry; say what is left out."""
+        first, last = self.store.compaction.index + 1, self.store.last_index
+        if not first <= index <= last:
+            raise UsageError(
+                f"entry {index} is not in the log after the snapshot, which has entries {first} "
+                f"to {last}"
+            )
+        cut_before(self.store, index)
+        if not self.store.last_index:
+            raise UsageError(f"nothing is left to save: entry {index} is the first entry")
+        first = self.store.last_index + 1
+        return f"the log from entry {first} on, {last + 1 - first} entries"
+
+
+def replayed(options: Options, member: StoppedMember, lost: Collection[str] = ()) -> list[str]:
+    """Replay the log, and have it compacted. Returns what had to be left out, in words.
+
+    Resources of the types in `lost` are: there is no machine for them any more.
+    """
+    cut: list[str] = []
+    while True:
+        replay = member.replay()
+        try:
+            _replay(options, member, replay)
+        except (EntryFault, MachineFault, MachineMissing) as error:
+            cut += _leave_out(member, error, lost)
+            continue
+        broken = replay.state.directory.broken.values()
+        return [f"{one.describe()}, which is broken: {one.fault}" for one in broken] + cut
+
+
+def _leave_out(member: StoppedMember, error: Exception, lost: Collection[str]) -> list[str]:
+    """Have a resource broken where its machine stops a server; else cut the log off there."""
+    cause = error.__cause__ if isinstance(error, EntryFault) else error
+    behind: BaseException | None = error
+    seen: set[int] = set()  # a machine's errors may be each other's causes
+    while behind is not None and id(behind) not in seen:
+        seen.add(id(behind))
+        if isinstance(behind, KeyboardInterrupt):
+            raise behind from None  # a signal is no fault of the entry that it has interrupted
+        behind = behind.__cause__ or behind.__context__
+    known = member.store.known_faults
+    if isinstance(cause, MachineMissing):
+        if any(one.type_name not in lost for one in cause.resources):
+            raise cause from error  # rather than leave it out, for want of an option
+        known += [one.fault for one in cause.resources]
+        return []
+    if isinstance(cause, MachineFault) and cause.fault is not None:
+        fault = cause.fault.marked()
+        if fault not in known:
+            known.append(fault)
+            return []
+    if not isinstance(error, EntryFault):
+        raise error
+    left, why = member.cut_before(error.index), f"{type(cause).__name__}: {cause}"
+    return [f"{left}, as {error.index} cannot be applied: {why}"]
+
+
+def _replay(options: Options, member: StoppedMember, replay: Replay) -> None:
+    with progress(options, "restoring the state", 0, "entries") as bar:
+        bar.finish(replay.restore())
+    with progress(options, "applying the log", member.log_entries, "entries") as bar:
+        for batch in replay.apply():
+            bar.update(batch.first_index - member.store.compaction.index)
+    with progress(options, "compacting", 0) as bar:
+        bar.finish(replay.compact())
+
+
+@contextmanager
+def stopped_member(
+    options: Options,
+    directory: Path,
+    machines: Sequence[type[Machine]],
+    scratch: Files,
+    *,
+    trimmed: bool = False,
+) -> Iterator[StoppedMember]:
+    """Have the directory locked and open in the block. What is written goes to `scratch`.
+    `trimmed`: the log that the snapshot speaks for is not read.
+
+    Raises DirectoryLocked where its server runs, UsageError where there is nothing, StorageCorrupt.
+    """
+    if not (directory / manifest.NAME).is_file():
+        raise UsageError(f"{directory} is not a Folkmoot data directory: it has no {manifest.NAME}")
+    config = options.load().node
+    files = DirectoryFiles(directory, Keyring.load(config.storage.keyring))
+    with closing(OverlayFiles(files, scratch)) as overlay:
+        overlay.lock()  # not by `LogStore.open`, as MANIFEST is to be changed under the lock first
+        if trimmed:
+            _trim(overlay)
+        store = LogStore(overlay, config.storage, None)
+        if not store.last_index:
+            raise UsageError(f"{directory} holds nothing yet: its log is empty")
+        registry = Registry.of([*BUILTIN_MACHINES, *machines])
+        yield StoppedMember(store, config, registry)
+
+
+def _trim(files: Files) -> None:
+    """Let the log begin where the snapshot ends: damage before that must not stop a rescue."""
+    found = manifest.load_manifest(files)
+    kept = [one for one in found.segments if one.first_index > found.compaction.index]
+    trimmed = attrs.evolve(found, start=found.compaction, segments=tuple(kept))
+    manifest.replace_manifest(files, trimmed)
+
+
+def keep_owner(paths: Iterable[Path], like: Path) -> None:
+    """Give what root has made to the owner of a data directory: its server runs as that user."""
+    owner = like.stat()
+    if os.geteuid() == 0 and owner.st_uid != 0:
+        for path in paths:
+            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

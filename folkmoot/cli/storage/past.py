@@ -1,0 +1,118 @@
+"""The state as of an entry of a stopped member's log, asked by the commands that ask a cluster."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from folkmoot.api.cluster import Cluster
+from folkmoot.api.explanation import clock
+from folkmoot.cli.common.progress_bar import progress
+from folkmoot.core.client.client import Client
+from folkmoot.core.errors import CommandError, UsageError
+from folkmoot.core.protocol.batch import Batch, Kind, decode_initialize
+from folkmoot.core.server.replay import EntryFault
+from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.queries import Query
+from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.transport.codec import pack, unpack
+
+if TYPE_CHECKING:
+    from folkmoot.cli.common.options import Options
+    from folkmoot.cli.storage.offline import StoppedMember
+    from folkmoot.core.session.timeouts import Pending
+    from folkmoot.core.state.multiplexer import Multiplexer
+
+
+def state_as_of(
+    options: Options, member: StoppedMember, until: int | datetime | None
+) -> Multiplexer:
+    """Apply the log up to the entry, or the time, `until`; None: all of it.
+
+    Commands that were done together, all or none, stay so: it may be a few entries more.
+    """
+    replay, last = member.replay(), member.store.last_index
+    until_ms = until.timestamp() * 1000 if isinstance(until, datetime) else None
+    until = until if isinstance(until, int) else None
+    if until is not None and until > last:
+        raise UsageError(f"--until {until}: the log ends at entry {last}")
+    with progress(options, "restoring the state", 0, "entries") as bar:
+        bar.finish(replay.restore())
+    state = replay.state
+    if (until is not None and until < state.index) or (
+        until_ms is not None and until_ms < state.journal.unix(state.time)
+    ):
+        raise UsageError(
+            f"the state before {_when(state)} is no longer available: the log was compacted"
+        )
+    with progress(options, "applying the log", member.log_entries, "entries") as bar:
+        try:
+            for batch in replay.apply(until):
+                is_behind = until is not None and batch.first_index > until
+                if is_behind or (until_ms is not None and _unix_ms(state, batch) > until_ms):
+                    if until_ms is not None and not state.index:
+                        begins = clock(_unix_ms(state, batch) / 1000)
+                        raise UsageError(f"the log begins later than that, with entry 1, {begins}")
+                    break
+                bar.update(batch.first_index - member.store.compaction.index)
+        except EntryFault as error:
+            raise UsageError(
+                f"{error}: `folkmoot log check` shows the cause, and --until {error.index - 1} "
+                "shows the state before it"
+            ) from error
+    options.notice(f"as of {_when(state)}")
+    return state
+
+
+def _unix_ms(state: Multiplexer, batch: Batch) -> int:
+    """Date the next batch. A new leader's first has the log time from before the outage."""
+    first = batch.groups[0]
+    said = decode_initialize(first)[1] if first.kind == Kind.INITIALIZE else 0
+    return said or state.journal.unix(batch.log_time)
+
+
+def _when(state: Multiplexer) -> str:
+    return f"entry {state.index}, {clock(state.journal.unix(state.time) / 1000)}"
+
+
+class PastClient(Client):
+    """Has no session: it answers reads from a state, and refuses all else."""
+
+    def __init__(self, past: Multiplexer) -> None:
+        super().__init__()
+        self._past = past
+
+    @property
+    def state(self) -> ConnectionState:
+        """It is as good as connected."""
+        return ConnectionState.CONNECTED
+
+    def read(self, call: Query) -> None:
+        """Answer a read."""
+        try:
+            answer = self._past.query(0, unpack(call.head() + call.body), LOCAL)
+            call.value = unpack(pack(answer))
+        except CommandError as error:
+            call.error = error
+        call.index = self._past.index
+        call.finished()
+
+    def issue(self, call: Command) -> NoReturn:
+        """Refuse a command."""
+        raise UsageError(f"{call.target!r}: replayed state is read-only and cannot be waited on")
+
+    async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
+        """Answer what the state knows."""
+        if operation != "explain":
+            raise UsageError(f"{operation!r} requires a running cluster and cannot be replayed")
+        (name,) = args
+        return self._past.explain(str(name))
+
+    def expire_after(self, pending: Pending, timeout_s: float) -> None:
+        """Do nothing: all has its answer."""
+
+
+def past_cluster(state: Multiplexer) -> Cluster:
+    """Return what takes the place of a cluster."""
+    return Cluster([], None, client=PastClient(state))

@@ -1,0 +1,284 @@
+"""`folkmoot snapshot save`, `inspect` and `restore`: backups in one file each."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.options import CliGroup, Options
+from folkmoot.cli.operate.server import member_config, member_options
+from folkmoot.views.units import size
+
+if TYPE_CHECKING:
+    from folkmoot.cli.storage.snapshot_save import Saved
+    from folkmoot.core.snapshot.contents import Survey
+    from folkmoot.core.storage.backup_file import Backup, Description
+
+RESOURCE_COLUMNS = {
+    "name": "name",
+    "type": "type",
+    "id": "id",
+    "entries": "entries",
+    "size": "size",
+}
+_decrypt_with = click.option(
+    "--decrypt-with",
+    default="",
+    metavar="KEYRING",
+    help="The keyring for an encrypted backup.  [default: storage.keyring]",
+)
+
+
+@click.group(cls=CliGroup)
+def snapshot() -> None:
+    """Save, inspect or restore a backup: the whole cluster state in one file."""
+
+
+@snapshot.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--force", is_flag=True, help="Overwrite FILE if it exists.")
+@click.option(
+    "--data",
+    "directory",
+    type=click.Path(path_type=Path),
+    metavar="DIR",
+    help="Read a stopped member's data directory instead of the cluster.",
+)
+@machine_option
+@click.option(
+    "--before",
+    type=Whole(min=1),
+    metavar="INDEX",
+    help="With --data: omit log entry INDEX and all later entries.",
+)
+@click.option(
+    "--without-type",
+    "lost",
+    multiple=True,
+    metavar="TYPE",
+    help="With --data: omit resources of this type, if its state machine is unavailable.",
+)
+@click.option(
+    "--encrypt-for",
+    metavar="PUBLIC_KEY",
+    help="Encrypt for a public key from `folkmoot keyring show`.  [default: the server's key, if "
+    "any]",
+)
+@click.option(
+    "--work-in",
+    type=click.Path(path_type=Path, exists=True, file_okay=False),
+    metavar="DIR",
+    help="With --data: directory for the working copy, which may be unencrypted.  [default: next "
+    "to FILE; with --encrypt-for, on the data disk]",
+)
+@click.pass_obj
+def save(
+    options: Options,
+    file: Path,
+    force: bool,
+    directory: Path | None,
+    machines: tuple[str, ...],
+    before: int | None,
+    lost: tuple[str, ...],
+    encrypt_for: str | None,
+    work_in: Path | None,
+) -> int:
+    """Save a backup of a running cluster to FILE.
+
+    The backup contains every write acknowledged before the command started. FILE is verified,
+    synced and created atomically. Only its owner can read it.
+
+    After quorum loss, use --data to save the state of one stopped member. This replays its log
+    without modifying DIR, so pass the server's --config and --machine options. Anything that
+    cannot be applied is omitted and reported.
+    """
+    import anyio
+
+    from folkmoot.cli.storage.snapshot_save import save_online, saved_offline
+
+    if directory is not None:
+        kinds = [load_machine(text) for text in machines]
+        with saved_offline(
+            options,
+            file,
+            directory,
+            kinds,
+            force=force,
+            before=before,
+            lost=lost,
+            encrypt_for=encrypt_for,
+            work_in=work_in,
+        ) as saved:
+            pass
+    elif before is not None or lost or work_in:
+        name = "--without-type" if lost else "--work-in" if work_in else "--before"
+        raise click.UsageError(f"{name} requires --data: a running cluster is always saved in full")
+    else:
+        saved = anyio.run(lambda: save_online(options, file, force=force, encrypt_for=encrypt_for))
+    _show_saved(options, file, saved)
+    return ExitCode.OK
+
+
+def _show_saved(options: Options, file: Path, saved: Saved) -> None:
+    data = saved.as_data()
+    if options.out.is_terminal:
+        text = (
+            f"{file}: {size(data['size_bytes'])} up to index {data['index']}, "
+            f"{data['resources']} resources, {data['entries']} entries"
+        )
+        if data["key"]:
+            text += f", encrypted for key {data['key']}"
+    else:
+        text = f"{file}\t{data['index']}\t{data['size_bytes']}"
+    options.applied = "yes"
+    options.out.show(data, text)
+    for left in saved.left_out:
+        options.notice(f"left out: {left}")
+    if saved.log_entries:
+        options.notice(
+            f"the last {saved.log_entries} entries are from this member's log and may not have "
+            "been committed"
+        )
+
+
+@snapshot.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@_decrypt_with
+@click.pass_obj
+def inspect(options: Options, file: Path, decrypt_with: str) -> int:
+    """Verify the backup FILE and show its contents.
+
+    Checks every hash and record. If the file is corrupt, prints the offset and exits with 74.
+    Piped output has one line per field, then one per resource ("resource", name, type, id,
+    entries, bytes).
+    """
+    from folkmoot.cli.common.progress_bar import progress
+    from folkmoot.cli.storage.snapshot_restore import open_backup
+    from folkmoot.core.snapshot.contents import survey
+
+    backup = open_backup(file, decrypt_with or options.load().node.storage.keyring)
+    with progress(options, "verifying", backup.size_bytes) as bar:
+        bar.finish(backup.verify())
+    description = backup.description()
+    with progress(options, "counting", description.entries, "entries") as bar:
+        found = bar.finish(survey(backup.source()))
+    _show(options, backup, description, found)
+    return ExitCode.OK
+
+
+def _show(options: Options, backup: Backup, description: Description, found: Survey) -> None:
+    table = backup.table
+    fields = {
+        "index": table.point.index,
+        "term": table.point.term,
+        "log_time": table.point.log_time,
+        "cluster_id": table.cluster_id.hex(),
+        "epoch": table.epoch,
+        "size_bytes": backup.size_bytes,
+        "files": len(table.files),
+        "sessions": found.sessions,
+        "saved_at": description.made_at,
+        "saved_by": description.made_by,
+    }
+    rows: list[dict[str, Any]] = [
+        {
+            "name": one.name,
+            "type": one.type_name,
+            "id": one.id,
+            "entries": one.entries,
+            "size_bytes": one.size_bytes,
+        }
+        for one in found.resources.values()
+    ]
+    out = options.out
+    if out.as_json:
+        out.show({**fields, "resources": rows})
+        return
+    for label, value in fields.items():
+        out.field(label, value)
+    if out.is_terminal:
+        shown = [{**row, "size": size(row["size_bytes"])} for row in rows]
+        out.line("")
+        right = ["id", "entries", "size"]
+        out.table(shown, RESOURCE_COLUMNS, right=right, empty="There is no resource in it.")
+    else:
+        for row in rows:
+            out.event(row, ["resource", *row.values()])
+
+
+@snapshot.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@member_options
+@click.option(
+    "--embedded",
+    is_flag=True,
+    help="Restore for folkmoot.open(DIR) instead of a server.",
+)
+@click.option(
+    "--bump",
+    type=Whole(min=1, max=1 << 48),
+    metavar="N",
+    help="Amount added to indexes, tokens, versions and ids.  [default 1000000000]",
+)
+@_decrypt_with
+@click.pass_obj
+def restore(
+    options: Options,
+    file: Path,
+    node_id: int | None,
+    cluster: str | None,
+    data_dir: str | None,
+    members: tuple[str, ...],
+    assignments: tuple[str, ...],
+    address: str | None,
+    machines: tuple[str, ...],
+    embedded: bool,
+    bump: int | None,
+    decrypt_with: str,
+) -> int:
+    """Restore the backup FILE for one member of a NEW cluster.
+
+    \b
+    folkmoot snapshot restore FILE --config node-1.toml
+    folkmoot snapshot restore FILE --embedded --data-dir data
+
+    Takes the same member options as `folkmoot server`. Run it for each member with the same
+    FILE, member list and --bump, then start the servers.
+
+    The cluster gets a new id once all members have started, and rejects members of the old
+    cluster. All sessions are ended, so all locks are free.
+
+    New tokens and versions exceed all old ones, provided that the old cluster wrote fewer than
+    --bump entries after the backup. If a cluster restored from this backup has already served
+    clients, double --bump when you restore it again.
+    """
+    from folkmoot.cli.storage.snapshot_restore import restore as restore_member
+    from folkmoot.core.snapshot.new_cluster import BUMP
+
+    config = member_config(
+        options, node_id, cluster, data_dir, members, assignments, address, embedded=embedded
+    )
+    if config.join.addresses and not config.members:
+        raise click.UsageError(
+            "join.addresses is set and no members are listed, so each server would create a "
+            "separate cluster. Pass the same --member options to all of them, or restore one "
+            "without join.addresses and let the others join with empty directories"
+        )
+    kinds = [load_machine(text) for text in machines]
+    made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
+    data = made.as_data()
+    text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
+    if options.out.is_terminal:
+        text = (
+            f"{data['directory']}: node {data['node_id']} of a new cluster, "
+            f"epoch {data['epoch']}, {data['resources']} resources; "
+            f"{data['sessions_ended']} sessions will have ended"
+        )
+    options.applied = "yes"
+    options.out.show(data, text)
+    return ExitCode.OK

@@ -1,0 +1,68 @@
+"""Several commands that the cluster does all, or none: what `core/state/transactions.py` is asked."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from folkmoot.core.client.resource import Call
+from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.client_frames import TOGETHER_MAX
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.types import Duration
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.core.client.resource import ResourceHandle
+
+
+class Together:
+    """Collects what is sent in its body: `with Together(client) as together: resource.send(...)`.
+
+    Nothing may be awaited in there. It leaves with the end of the body; each command has an answer
+    of its own, which is NotDone where another was refused.
+    """
+
+    __slots__ = ("_client", "_marker", "_waiter_type", "calls")
+
+    def __init__(
+        self, client: SessionDriver[ResourceHandle], waiter_type: type[Waiter[Any]] = Waiter
+    ) -> None:
+        """`waiter_type` is what the commands' answers are waited for in."""
+        self.calls: list[Call[Any]] = []
+        self._client = client
+        self._waiter_type = waiter_type
+        self._marker: Call[int | None] | None = None
+
+    def __enter__(self) -> Together:
+        self._client.collect(self._take, self._waiter_type)
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._client.collect(None)
+        if error is not None:
+            return
+        count = len(self.calls)
+        if not 1 <= count <= TOGETHER_MAX:
+            raise UsageError(f"{count} commands at once: 1 to {TOGETHER_MAX} are possible")
+        marker = self._marker = Call(self._client.directory, "together", (count,), None)
+        self._client.issue_together([marker, *self.calls])
+
+    def _take(self, call: Call[Any]) -> None:
+        if not call.is_plain:
+            raise UsageError(f"{call.target!r}: this cannot be done together with others")
+        self.calls.append(call)
+
+    def refused(self, timeout: Duration | None = None) -> Coroutine[Any, Any, int | None]:
+        """Wait until all are done; return None, or the position of the one that was refused.
+
+        Raises as `Call.wait` does, and TooLarge where they do not fit into one frame.
+        """
+        assert self._marker is not None, "this was not left, or by an error"
+        return self._marker.wait(timeout)

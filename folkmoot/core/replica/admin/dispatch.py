@@ -1,0 +1,121 @@
+"""Authorizes, dispatches and audits ADMIN frames.
+
+Pure: no I/O, no clock, no randomness.
+
+Each server answers for itself. A client that wants the whole picture asks every member.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from folkmoot.core.errors import BadCommand, FolkmootError
+from folkmoot.core.protocol.client_frames import FrameType, decode, encode
+from folkmoot.core.replica.admin.member_requests import MemberRequests
+from folkmoot.core.replica.admin.session_requests import SessionRequests
+from folkmoot.core.replica.admin.status import StatusReport
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.read_gate import ReadGate
+from folkmoot.core.replica.serving.read_queue import PendingRead
+from folkmoot.core.snapshot.backups import Backups
+from folkmoot.core.state.access.policy import ANYBODY
+from folkmoot.core.state.machine import declared_action
+from folkmoot.core.state.signature import Operation, operation_of
+
+ADMIN_WORK = 100
+"""What a question of an operator counts for, in operations."""
+_OPERATIONS: Mapping[type, str] = {
+    StatusReport: "status history metrics report",
+    SessionRequests: "sessions owners explain report_loss",
+    MemberRequests: "transfer_leader request_transfer drain "
+    "join remove_member promote_member demote_member",
+}
+ADMIN_OPERATIONS: Mapping[str, Operation] = {
+    name: operation_of("admin", getattr(owner, name))
+    for owner, names in _OPERATIONS.items()
+    for name in names.split()
+}
+"""Their arguments are checked like those of a machine's operations."""
+_ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
+_CENSORED = frozenset({"status", "history"})
+_UNAUDITED = frozenset({"sessions", "owners", "snapshot_read", "snapshot_end"})
+"""They change nothing, and are asked again and again."""
+
+
+def action_of(operation: str) -> str:
+    """Return the right that a question needs. Backups are for administrators."""
+    return _ACTIONS.get(operation, "admin")
+
+
+ANSWER_BYTES_PER_WORK = 512
+"""So many bytes of an answer to an operator take as long as one unit of a client's work (see
+core/replica/serving/backlog.py): 30 bytes may ask for a megabyte.
+"""
+
+
+class AdminRequests:
+    """Routes each admin operation to the part that implements it."""
+
+    def __init__(
+        self,
+        parts: tuple[StatusReport, SessionRequests, MemberRequests],
+        backups: Backups,
+        access_control: AccessControl,
+        read_gate: ReadGate,
+        meter: WorkMeter,
+    ) -> None:
+        self._handlers = {
+            name: getattr(part, name) for part in parts for name in _OPERATIONS[type(part)].split()
+        }
+        self._backups = backups
+        self._access_control = access_control
+        self._read_gate = read_gate
+        self._meter = meter
+
+    def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Answer an ADMIN frame, after catching up with the log if its rights depend on that."""
+        self._meter.work += ADMIN_WORK
+        question = decode(FrameType.ADMIN, body)
+        if self._access_control.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
+            read = PendingRead(connection, 0, 0, 0, 0, body, 0, is_question=True)
+            self._read_gate.make_room_for(read)
+            self._read_gate.when_current(read)
+        else:
+            self._answer(connection, question, now)
+
+    def _answer(self, connection: ClientConnection, question: list[Any], now: float) -> None:
+        """Answer an ADMIN frame, at once or, for what takes longer, when it is done."""
+        request_id, operation, arguments = question
+
+        def reply(result: object) -> None:
+            frame = encode(FrameType.ADMIN_RESULT, request_id, None, result)
+            self._meter.work += len(frame) // ANSWER_BYTES_PER_WORK
+            connection.put(frame)
+
+        backups = self._backups.operations
+        access_control, action = self._access_control, action_of(operation)
+        is_repeated = operation in backups and self._backups.is_saving(connection)
+        try:
+            access_control.check_question(connection, operation, action, arguments)
+            if operation in ADMIN_OPERATIONS:
+                ADMIN_OPERATIONS[operation].check(arguments)
+                result = self._handlers[operation](now, *arguments)
+                reply(
+                    access_control.censored(connection, result)
+                    if operation in _CENSORED
+                    else result
+                )
+            elif operation in backups:
+                backups[operation](connection, arguments, reply, now)
+            else:
+                known = sorted([*ADMIN_OPERATIONS, *backups])
+                raise BadCommand(f"no such operation: {operation!r}; known are {known}")
+            if action == "admin" and operation not in _UNAUDITED and not is_repeated:
+                numbers = [one for one in arguments if isinstance(one, int)]
+                access_control.audit("admin", connection, operation=operation, arguments=numbers)
+        except FolkmootError as error:
+            text = Exception.__str__(error)
+            connection.send(FrameType.ADMIN_RESULT, request_id, error.code, text)

@@ -1,0 +1,169 @@
+"""Admin requests that change members, transfer leadership or drain this server.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Annotated
+
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded
+from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.member_frames import encode_transfer
+from folkmoot.core.replica.membership.changes import TRANSFER_REST, MemberChanges, MemberNews
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.ports import Post
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.state.machine import operates
+from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
+from folkmoot.core.types import NodeId
+
+Address = Annotated[str, Size(300, 1)]
+Entry = Annotated[int, Between(0, INDEX_MAX)]
+"""The entry of the configuration that an operator has seen."""
+DRAINED_MAX = 100
+"""So many clients are sent away at each question of `drain`: they are not to come all at once."""
+
+
+class MemberRequests:
+    """Validates these requests and passes them on."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        peer_handshake: PeerHandshake,
+        member_changes: MemberChanges,
+        post: Post,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._peer_handshake = peer_handshake
+        self._member_changes = member_changes
+        self._post = post
+
+    @operates
+    def join(
+        self,
+        now: float,
+        peer_address: Address,
+        client_address: Address,
+        directory_id: Annotated[bytes, Size(16, 16)],
+        replaces: Entry,
+        votes: bool,
+        levels: Annotated[dict[str, int], Count(LEVELS_MAX)],
+        calls: Annotated[dict[str, bytes], Count(LEVELS_MAX)],
+        cluster: str,
+        certificate: Annotated[str, Size(200)] = "",
+    ) -> dict[str, object] | None:
+        """Take a newcomer in; None: ask again.
+
+        `certificate` is its own: the gatekeeper has seen to that.
+        """
+        if cluster not in (NodeConfig().cluster, self._local.config.cluster):
+            raise BadCommand(
+                f"this is cluster {self._local.config.cluster!r}, and the newcomer is "
+                f"configured for {cluster!r}"
+            )
+        info = MemberInfo(
+            peer_address,
+            client_address,
+            directory_id,
+            is_new=True,
+            will_vote=votes,
+            replaces=replaces,
+            certificate=certificate,
+        )
+        return self._member_changes.join(now, info, levels, calls)
+
+    @operates
+    def remove_member(
+        self,
+        now: float,
+        node_id: int,
+        after: Entry,
+        is_forced: bool,
+    ) -> int | None:
+        """Remove a member; None: ask again."""
+        return self._member_changes.remove(now, node_id, after, is_forced=is_forced)
+
+    @operates
+    def promote_member(self, now: float, node_id: int, after: Entry, replaces: Entry) -> int | None:
+        """Have a learner vote once it is close; None: ask again."""
+        return self._member_changes.promote(now, node_id, after, replaces)
+
+    @operates
+    def demote_member(
+        self,
+        now: float,
+        node_id: int,
+        after: Entry,
+        is_forced: bool,
+    ) -> int | None:
+        """Have a voter vote no more; None: ask again."""
+        return self._member_changes.demote(now, node_id, after, is_forced=is_forced)
+
+    @operates
+    def transfer_leader(self, now: float, node_id: int) -> int:
+        """Hand leadership to a member (0: the best one).
+
+        The answer is the index at which it was asked for. Writes wait meanwhile, and any client may
+        ask: so the next transfer is refused with Overloaded for a while. (A server that stops does
+        not ask.)
+        """
+        self._peer_handshake.check_leader()
+        voters = self._local.raft.configuration.voters
+        if node_id and node_id not in voters:
+            raise BadCommand(f"member {node_id} is no voter; voters are {sorted(voters)}")
+        rest_s = TRANSFER_REST * self._local.config.raft.election_timeout_s
+        wait_s = self._local.raft.transferred_at + rest_s - now
+        if wait_s > 0:
+            raise Overloaded(
+                f"leadership was moved {rest_s - wait_s:.1f} s ago, and writes wait whenever "
+                f"it moves: ask again in {wait_s:.1f} s"
+            )
+        self._local.raft.transfer_leadership(NodeId(node_id) if node_id else None, now)
+        return self._local.raft.last_index
+
+    @operates
+    def request_transfer(self, now: float, node_id: Annotated[int, Between(0, INDEX_MAX)]) -> None:
+        """Like `transfer_leader`, but a follower forwards the request and gets no answer."""
+        leader = self._local.raft.leader
+        if leader is None or leader == self._local.node_id:
+            self.transfer_leader(now, node_id)
+        else:
+            self._post(leader, encode_transfer(self._local.raft.term, node_id))
+
+    def transfer_requested(self, now: float, term: int, node_id: int) -> None:
+        """Take an operator's request that another member has passed on."""
+        if term == self._local.raft.term:
+            with suppress(FolkmootError):  # the operator sees that leadership stays where it is
+                self.transfer_leader(now, node_id)
+
+    @operates
+    def drain(
+        self,
+        now: float,
+        is_drained: bool,
+    ) -> dict[str, object]:
+        """Have this server neither lead nor carry sessions, or let it again; tell what is left."""
+        if is_drained and not self._peer_handshake.own.is_drained:
+            self._local.trace(
+                MemberNews("this server is drained: it takes no sessions, and does not lead")
+            )
+        if is_drained != self._peer_handshake.own.is_drained:
+            self.set_drained(is_drained=is_drained)
+        if is_drained:
+            self._table.send_away(DRAINED_MAX)
+        leader, _ = self._peer_handshake.leader_fields()
+        return {"sessions": len(self._table.by_session), "leads": leader == self._local.node_id}
+
+    def set_drained(self, *, is_drained: bool) -> None:
+        """Take no sessions any more, and lead only where no other can; or do so again."""
+        frame = self._peer_handshake.change(is_drained=is_drained)
+        for node_id in self._local.raft.configuration.members:
+            if node_id != self._local.node_id:
+                self._post(node_id, frame)

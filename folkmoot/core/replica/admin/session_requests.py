@@ -1,0 +1,128 @@
+"""Admin requests about sessions: which exist, what they own and why they ended.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+import hmac
+from itertools import islice
+from typing import Annotated
+
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.state.journal import BY_CLIENTS, LossReport
+from folkmoot.core.state.machine import for_anybody, needs, operates
+from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.sessions import Session, hash_secret
+from folkmoot.core.state.signature import INDEX_MAX, Between
+
+SESSIONS_MAX = 1000
+"""Sessions in one answer."""
+OWNERS_MAX = 50
+"""The same, with what they own."""
+ASKED_MAX, LISTED_MAX = 5000, 200
+"""Resources that are asked for one answer, and that are listed in it, of all its sessions."""
+_COUNTED_PER_ASKED = 10
+"""To count so many things may take a machine as long as to be asked at all."""
+_WORDS_MAX = 8
+
+
+class SessionRequests:
+    """Answers these requests from the applied state."""
+
+    def __init__(
+        self, local: LocalMember, outstanding: OutstandingCommands, meter: WorkMeter
+    ) -> None:
+        self._local = local
+        self._outstanding = outstanding
+        self._meter = meter
+
+    @operates
+    def sessions(
+        self, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
+    ) -> list[dict[str, object]]:
+        """The first open sessions by id, at most SESSIONS_MAX."""
+        state = self._local.multiplexer
+        return [_row(one, state.time) for one in islice(state.sessions, min(limit, SESSIONS_MAX))]
+
+    @operates
+    def owners(
+        self,
+        now: float,
+        after: int,
+        search: str,
+        limit: Annotated[int, Between(1, OWNERS_MAX)],
+    ) -> list[dict[str, object]]:
+        """The sessions behind an id whose names have `search` in them, with what they own."""
+        state = self._local.multiplexer
+        matching = (one for one in state.sessions if one.id > after and search in one.client_name)
+        found = list(islice(matching, limit))
+        self._meter.work += len(state.sessions) // 100 + ASKED_MAX // 10
+        return [_row(one, state.time) | _property(one, len(found)) for one in found]
+
+    @needs("read")
+    def explain(self, now: float, name: str) -> dict[str, object]:
+        """What has happened lately to the resource of that name, as far as this server knows."""
+        return self._local.multiplexer.explain(name)
+
+    @for_anybody
+    def report_loss(
+        self,
+        now: float,
+        session: Annotated[int, Between(1, INDEX_MAX)],
+        secret: bytes,
+        what: str,
+        duration_ms: Annotated[int, Between(0, INDEX_MAX)],
+        text: str,
+    ) -> bool:
+        """Take down what a client says of the session that it has lost; False where that is
+        unknown, or it has said so before.
+        """
+        ended = self._local.multiplexer.journal.ended.get(session)
+        if ended is None or not hmac.compare_digest(ended.secret_hash, hash_secret(secret)):
+            return False
+        if what not in BY_CLIENTS or any(report.server == 0 for report in ended.reports):
+            return False
+        report = LossReport(session, 0, what, duration_ms, text)
+        self._outstanding.add_report(session, report.as_group())
+        return True
+
+
+def _row(session: Session, time: int) -> dict[str, object]:
+    return {
+        "session_id": session.id,
+        "name": session.client_name,
+        "origin": session.origin,
+        "identity": session.identity,
+        "timeout_ms": session.timeout_ms,
+        "silent_ms": max(time - session.last_seen, 0),
+        "pending_events": session.events.count,
+        "open_resources": len(session.opened),
+    }
+
+
+def _property(session: Session, sharing: int) -> dict[str, object]:
+    """Say what a session owns, within its share of the limits of an answer."""
+    work, owns = ASKED_MAX // sharing, list[object]()
+    for resource in session.opened.values():
+        if work <= 0 or len(owns) >= LISTED_MAX // sharing:
+            return {"owns": owns, "is_cut": True}
+        counts = _counts(resource, session.id)
+        work -= 1 + sum(counts.values()) // _COUNTED_PER_ASKED
+        if counts:
+            owns.append({"name": resource.name, "type": resource.type_name, "counts": counts})
+    return {"owns": owns, "is_cut": False}
+
+
+def _counts(resource: Resource, session: int) -> dict[str, int]:
+    machine = resource.hooks
+    try:
+        found = {**machine.owned_by(session), "watches": machine.watches_of(session)}
+        some = islice(found.items(), _WORDS_MAX)
+        return {f"{word!a}"[1:-1][:32]: int(n) for word, n in some if 0 < n <= INDEX_MAX}
+    except KeyboardInterrupt:
+        raise
+    except BaseException:  # noqa: BLE001 - a user's machine must not stop the server here
+        return {}

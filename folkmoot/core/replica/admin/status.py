@@ -1,0 +1,145 @@
+"""Admin requests for a server's status, history and metrics.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
+from typing import Any
+
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.routing import Counts
+from folkmoot.core.replica.serving.access_control import UNNAMED
+from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.replica.serving.read_queue import ReadQueue
+from folkmoot.core.replica.timings import Timings
+from folkmoot.core.state.machine import for_anybody, needs, operates
+
+COUNTED_MAX = 10_000
+"""Resources that a report counts by type."""
+REPORT_WORK = 1000
+BROKEN_MAX = 20
+"""Broken resources in a status."""
+
+
+class StatusReport:
+    """Combines the sections that the parts report with the log's position and the counters."""
+
+    # Set by the driver.
+    version = admin_url = ""
+    self_report: Callable[[], Mapping[str, object]] = dict
+
+    def __init__(
+        self,
+        local: LocalMember,
+        sections: Sequence[Callable[[], Mapping[str, object]]],
+        counts: Counts,
+        timings: Timings,
+        reads: ReadQueue,
+        outstanding: OutstandingCommands,
+        meter: WorkMeter,
+    ) -> None:
+        self._local = local
+        self._sections = sections
+        self._counts = counts
+        self._timings = timings
+        self._reads = reads
+        self._outstanding = outstanding
+        self._meter = meter
+        self.certificate_ends_at: Callable[[], float | None] = lambda: None
+        """In Unix seconds; None without TLS."""
+
+    @for_anybody
+    def status(self, now: float) -> dict[str, object]:
+        """This server's view of the cluster and of itself. Times in seconds, sizes in bytes."""
+        raft, multiplexer = self._local.raft, self._local.multiplexer
+        return {
+            "node_id": self._local.node_id,
+            "version": self.version,
+            "cluster": self._local.config.cluster,
+            "role": raft.role.value,
+            "term": raft.term,
+            "epoch": multiplexer.epoch,
+            "commit_index": raft.commit_index,
+            "applied_index": multiplexer.index,
+            "last_index": raft.last_index,
+            "log_time": multiplexer.time,
+            "uptime_s": round(now - self._local.started_at, 3),
+            "unix_s": raft.state.unix_ms() / 1000,
+            "certificate_ends_at": self.certificate_ends_at(),
+            "admin_url": self.admin_url,
+            "sessions": len(multiplexer.sessions),
+            "resources": len(multiplexer.directory.resources),
+            "broken": len(multiplexer.directory.broken),
+            "broken_resources": self._broken(),
+            **{key: value for section in self._sections for key, value in section().items()},
+            "loop": self._loop(),
+        }
+
+    @for_anybody
+    def history(self, now: float) -> dict[str, object]:
+        """The status, and the writes of this server's clients in the last minutes."""
+        return self.status(now) | {"history": self._timings.history(now)}
+
+    @needs("read")
+    def metrics(self, now: float) -> dict[str, object]:
+        """The status with the counts of the whole cluster, and without any name or path."""
+        found: dict[str, Any] = self.status(now)
+        return found | {
+            "storage": found["storage"] | {"directory": ""},
+            **UNNAMED,
+            "has_leader": self._local.raft.leader is not None,
+            "is_leader": self._local.raft.leader == self._local.node_id,
+            "sessions_lost": self._counts.sessions_lost,
+            "late_turns": self._counts.late_turns,
+            "writes_by_time": list(self._timings.writes),
+            "writes_s": self._timings.writes_s,
+            "slow_operations": self._timings.slow,
+            "resyncs": self._counts.resyncs,
+            "access_denied": self._counts.access_denied,
+        }
+
+    @operates
+    def report(self, now: float) -> dict[str, object]:
+        """All that a maintainer may want to know of this server, and nothing of what it stores."""
+        self._meter.work += REPORT_WORK
+        kinds = Counter(
+            one.type_name
+            for one in islice(self._local.multiplexer.directory.resources.values(), COUNTED_MAX)
+        )
+        return {
+            **self.metrics(now),
+            **self.history(now),
+            **self.self_report(),
+            "resource_types": dict(kinds),
+            "rules_on": self._local.multiplexer.sessions.policy.is_on,
+        }
+
+    def _broken(self) -> list[dict[str, object]]:
+        """The first resources that are broken, at most BROKEN_MAX."""
+        return [
+            {"name": one.name, "type": one.type_name, "id": one.id, "why": str(one.fault)}
+            for one in islice(self._local.multiplexer.directory.broken.values(), BROKEN_MAX)
+        ]
+
+    def _loop(self) -> dict[str, object]:
+        """What the loop has done, and how long its turns took."""
+        counts = self._counts
+        return {
+            "turns": counts.turns,
+            "turn_ms_p99": counts.turn_ms(0.99),
+            "turn_ms_p999": counts.turn_ms(0.999),
+            "turns_by_ms": list(counts.turns_by_ms),
+            "longest_turn_ms": round(counts.longest_turn_s * 1000, 3),
+            "busy_s": round(counts.busy_s, 3),
+            "entries_applied": counts.entries_applied,
+            "batches_proposed": counts.batches_proposed,
+            "groups_dropped": counts.groups_dropped,
+            "stalls": counts.stalls,
+            "reads_waiting": self._reads.count,
+            "commands_waiting_bytes": self._outstanding.size_bytes,
+        }

@@ -1,0 +1,106 @@
+"""Runs a server's periodic tasks, in order, in the turns in which one is due.
+
+Pure: no I/O, no clock, no randomness.
+
+Ordinary turns skip all of this. Each task reports its next deadline, and none is polled before the
+earliest one. A rare event that may create work calls `MaintenanceTimer.look`: a new leader, a
+session that opens or ends, a finished disk job, or an unusual frame.
+"""
+
+from __future__ import annotations
+
+import math
+
+from folkmoot.core.raft import Role
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
+from folkmoot.core.replica.maintenance.members import MemberMaintenance
+from folkmoot.core.replica.maintenance.storage import StorageMaintenance
+from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
+from folkmoot.core.replica.routing import Router
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.command_gate import CommandGate
+from folkmoot.core.state.apply_results import Applied
+
+
+class Maintenance:
+    """The periodic work of one server.
+
+    - No task is due before the timer's `due_at`, unless `look` was called since.
+    """
+
+    def __init__(
+        self,
+        local: LocalMember,
+        timer: MaintenanceTimer,
+        members: MemberMaintenance,
+        storage: StorageMaintenance,
+        faults: FaultReporter,
+        router: Router,
+        gate: CommandGate,
+        access_control: AccessControl,
+    ) -> None:
+        self._local = local
+        self._timer = timer
+        self._members = members
+        self._storage = storage
+        self._faults = faults
+        self._router = router
+        self._gate = gate
+        self._access_control = access_control
+        self._outstanding = router.outstanding
+        self.awaits_office = False
+        """This server leads, and may not propose yet."""
+        self.awaits_deadline = False
+        """`due_at` leaves the machines' deadlines out, as an entry in the log will fire the first.
+        An earlier entry may take that one away, and then nothing fires: look after each batch.
+        """
+
+    def before(self, now: float) -> None:
+        """Run the tasks that may produce messages and writes."""
+        self._timer.was_requested = False
+        if self._outstanding.held:
+            self._gate.look_at_held(now)
+        self._storage.before(now)
+        self._access_control.review()
+        self._local.raft.tick(now)
+        self._members.turn(now)
+        self._faults.turn(now)
+
+    def after(self, now: float, applicable: int) -> None:
+        """Run the remaining tasks, and set the timer."""
+        raft, timer = self._local.raft, self._timer
+        self._storage.after(now, applicable)
+        timer.due_at = now if timer.was_requested else self._deadline(now)
+        self.awaits_office = raft.role is Role.LEADER and not raft.is_leader_ready
+        self.awaits_deadline = self._router.is_deadline_in_log
+        timer.look_at = -math.inf if self._is_waiting else timer.due_at
+
+    def compare(self, applied: Applied) -> None:
+        """Handle the machine faults and fault reports of an applied batch."""
+        self._faults.compare(applied)
+        self._storage.hold_compaction()
+        self._timer.look()
+
+    @property
+    def _is_waiting(self) -> bool:
+        """Whether any input may create work for a task."""
+        return (
+            bool(self._outstanding.held)
+            or not self._faults.findings.is_quiet
+            or self._storage.is_waiting
+            or self._members.is_waiting
+            or self.awaits_office
+            or self._router.is_ending_sessions
+        )
+
+    def _deadline(self, now: float) -> float:
+        retry_at = self._outstanding.retry_at()
+        return min(
+            self._local.raft.deadline(),
+            self._members.deadline(),
+            math.inf if retry_at is None else retry_at,
+            self._faults.deadline(now),
+            self._storage.deadline(now),
+            self._router.deadline(now),
+        )

@@ -1,0 +1,520 @@
+"""Decides which membership change the leader makes, and when. Raft carries it out.
+
+Pure: no I/O, no clock, no randomness.
+
+A joining server gets an unused ID and starts as a learner, so it delays no commit. Once it is at
+most an election timeout behind (§4.2.1), it becomes a voter, optionally replacing another. This
+plan is stored in the configuration, so any leader can continue it. A join that makes no progress
+is abandoned.
+
+- One change runs at a time. A request names the configuration that the operator saw.
+- Unless forced, a change starts only after a majority of the new voters has answered. Raft can
+  neither finish nor undo a change whose new majority is down.
+- The configuration follows what each server announces about itself, such as a new address.
+- Leadership moves to the highest priority, and away from a drained server.
+- With `replace_after_s`, a learner replaces a voter that has been unreachable for that long.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, ClassVar
+
+import attrs
+
+from folkmoot.core.config import replicated_limits
+from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.errors import (
+    BadCommand,
+    ConfigError,
+    FolkmootError,
+    Overloaded,
+    Unavailable,
+)
+from folkmoot.core.protocol.levels import Calls, Levels, higher, lacking
+from folkmoot.core.raft import Configuration, Role
+from folkmoot.core.raft.membership import MemberInfo
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.snapshot.sender import SnapshotSender
+from folkmoot.core.types import NodeId
+from folkmoot.transport.address import check_reachable
+
+GIVE_UP_S = 60.0
+"""A newcomer that does not come closer within so long is given up."""
+TRANSFER_REST = 10
+"""Election timeouts from one transfer of leadership to the next: writes wait whenever it moves."""
+NEWCOMERS_MAX = 16
+"""So many may be catching up at a time: each is sent everything."""
+NEWS_MAX = 16
+"""The last news that are kept for operators."""
+
+
+@attrs.frozen
+class MemberNews(TraceEvent):
+    """What became of a change of members, in words."""
+
+    severity: ClassVar[str] = "info"
+    text: str
+
+    def __str__(self) -> str:
+        return self.text
+
+
+@attrs.frozen
+class _Asked:
+    """Those who are to vote, and since when it is waited for a majority of them to answer."""
+
+    voters: frozenset[NodeId]
+    at: float
+
+
+@attrs.define
+class _Patience:
+    """How far a newcomer was when it was last looked at whether it comes closer."""
+
+    since: float
+    behind: int
+
+
+class MemberChanges:
+    """The leader's part, and the answers to operators.
+
+    - Nothing here is needed to go on with a change: it is all in the configuration.
+    """
+
+    def __init__(
+        self,
+        local: LocalMember,
+        lifecycle: MemberLifecycle,
+        peer_handshake: PeerHandshake,
+        member_types: MemberTypes,
+        sender: SnapshotSender,
+    ) -> None:
+        self._local = local
+        self._lifecycle = lifecycle
+        self._peer_handshake = peer_handshake
+        self._member_types = member_types
+        self._sender = sender
+        self.news: deque[tuple[int, int, str]] = deque(maxlen=NEWS_MAX)
+        """What became of changes that this server has led: log time in ms, the member that it is
+        about (0: several), text.
+        """
+        self._mark = (-math.inf, 0)
+        """When the log's end was noted last, and where it was."""
+        self._patience: dict[NodeId, _Patience] = {}
+        self._asked = _Asked(frozenset(), -math.inf)
+
+    # -- what the leader does by itself --------------------------------------------------------
+
+    def turn(self, now: float) -> None:
+        """Go on with what is due, if this server leads and no change is under way."""
+        raft = self._local.raft
+        if raft.role is not Role.LEADER:
+            self._patience.clear()
+            return
+        if now - self._mark[0] >= self._local.config.raft.election_timeout_s:
+            self._mark = now, raft.last_index
+        if self._is_settled() and not self._hand_over(now):
+            acts = self._follow_told, self._raise_levels, self._replace_lost
+            for act in (*acts, self._see_to_newcomers):
+                if act(now):
+                    break
+
+    def _is_settled(self) -> bool:
+        """Whether a change may be begun."""
+        raft = self._local.raft
+        present = raft.configuration
+        return raft.is_leader_ready and not present.is_joint and raft.commit_index >= present.index
+
+    def _hand_over(self, now: float) -> bool:
+        """Let another member lead, if that is preferred and it is close; say whether one will."""
+        raft, rest_s = self._local.raft, TRANSFER_REST * self._local.config.raft.election_timeout_s
+        members = raft.configuration.members
+        if self._local.node_id not in members:
+            return False  # it has left, and hands over anyway
+        own = members[self._local.node_id].rank
+        if all(one.rank <= own for one in members.values()):
+            return False
+        better = [
+            (members[node_id].rank, known["match_index"], node_id)
+            for node_id, known in raft.status()["progress"].items()
+            if node_id in members and members[node_id].rank > own
+            if raft.configuration.may_lead(node_id) and self._is_close(known)
+        ]
+        if not better or now < raft.transferred_at + rest_s:
+            return False
+        target = max(better)[2]
+        try:
+            raft.transfer_leadership(target, now)
+        except FolkmootError:
+            return False
+        self._tell(f"member {target} is to lead", target)
+        return True
+
+    def _follow_told(self, now: float) -> bool:
+        """Have the configuration say of members what they say of themselves."""
+        present, said = self._local.raft.configuration, self._peer_handshake.members()
+        if said == present.members:
+            return False
+        moved = [
+            f"member {node_id} is at {one.peer_address} now"
+            for node_id, one in said.items()
+            if one.peer_address != present.members[node_id].peer_address
+        ]
+        return self._begin(attrs.evolve(present, members=said), ", ".join(moved), now)
+
+    def _raise_levels(self, now: float) -> bool:
+        """Put in force what all members know by now."""
+        present = self._local.raft.configuration
+        known = self._member_types.known_by_all(self._local.multiplexer.directory.types.levels)
+        levels = higher(present.levels, known)
+        calls = self._member_types.calls_due(present.calls)
+        if levels == present.levels and calls == present.calls:
+            return False
+        raised = [
+            f"version {level} of machine {name!r}" if name else f"feature level {level}"
+            for name, level in levels.items()
+            if level != present.levels.get(name)
+        ]
+        changed = [
+            repr(name)
+            for name, listed in sorted(calls.items())
+            if listed != present.calls.get(name) and levels.get(name) == present.levels.get(name)
+        ]
+        if changed:
+            kind = "machine" if len(changed) == 1 else "the machines"
+            raised.append(f"other commands of {kind} {', '.join(changed)}")
+        text = f"all members know {', '.join(raised)}: in force from now on" if raised else ""
+        return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
+
+    def _replace_lost(self, now: float) -> bool:
+        """Put a learner in the place of a voter that was not heard of for long."""
+        patience_s = self._local.config.replace_after_s
+        if not patience_s:
+            return False
+        present = self._local.raft.configuration
+        progress, members = self._local.raft.status()["progress"], present.members
+        planned = {info.replaces for info in members.values()}
+        lost = [
+            node_id
+            for node_id in sorted(present.voters - planned)
+            if progress.get(node_id, {}).get("silent_s", 0.0) >= patience_s
+        ]
+        standing_by = [
+            node_id
+            for node_id in sorted(present.learners)
+            if not members[node_id].will_vote and self._is_close(progress.get(node_id, {}))
+        ]
+        if not lost or not standing_by:
+            return False
+        one = lost[0]
+        other = min(standing_by, key=lambda i: (members[i].zone != members[one].zone, i))
+        info = attrs.evolve(members[other], will_vote=True, replaces=one)
+        text = (
+            f"member {one} was not heard of for {patience_s:g} s (replace_after_s): learner {other}"
+            f" of zone {members[other].zone!r} takes its place"
+        )
+        target = attrs.evolve(present, members={**members, other: info})
+        return self._begin(target, text, now)
+
+    def _see_to_newcomers(self, now: float) -> bool:
+        """Give a newcomer that is close its vote, and give up one that does not come closer."""
+        raft = self._local.raft
+        present = raft.configuration
+        infos = {i: present.members[i] for i in sorted(present.learners)}
+        newcomers = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
+        self._patience = {i: one for i, one in self._patience.items() if i in newcomers}
+        if not newcomers:
+            return False
+        progress = raft.status()["progress"]
+        close = [i for i in newcomers if self._is_close(progress.get(i, {}))]
+        target = caught_up(present, close)  # all at once: so one becomes three without being two
+        if close and self._have_answered(target.voters, now):
+            text = ", ".join(f"member {node_id} has caught up" for node_id in close)
+            return self._begin(target, text, now, close[0])
+        for node_id, info in newcomers.items():
+            known: Mapping[str, Any] = progress.get(node_id, {})
+            if self._is_stuck(node_id, known, now):
+                silent_s = known.get("silent_s", 0.0)
+                behind = raft.last_index - known.get("match_index", 0)
+                why = f"it is {behind} entries behind, and was heard {silent_s:.0f} s ago"
+                text = f"member {node_id} was given up, as it did not catch up: {why}"
+                if info.is_new:
+                    return self._begin(without(present, [node_id]), text, now, node_id)
+                stays = attrs.evolve(info, will_vote=False, replaces=0)
+                target = attrs.evolve(present, members={**present.members, node_id: stays})
+                return self._begin(target, f"{text}. It stays a learner", now, node_id)
+        return False
+
+    def _is_close(self, known: Mapping[str, Any]) -> bool:
+        # It answers each heartbeat. One that has just died would be a vote less from then on.
+        silent_max_s = 2 * self._local.config.raft.heartbeat_s
+        is_there = known.get("silent_s", math.inf) <= silent_max_s
+        return is_there and bool(known["match_index"] >= self._mark[1])
+
+    def _is_stuck(self, node_id: NodeId, known: Mapping[str, Any], now: float) -> bool:
+        """Whether a newcomer has not come closer for too long."""
+        behind = self._local.raft.last_index - known.get("match_index", 0)
+        patience = self._patience.get(node_id)
+        sending = self._sender.status().get(node_id)
+        is_sent = sending is not None and sending["received_bytes"] > 0  # not only offered
+        if patience is None or behind < patience.behind or is_sent:
+            self._patience[node_id] = _Patience(now, behind)
+            return False
+        return now - patience.since >= GIVE_UP_S
+
+    def _begin(self, target: Configuration, text: str, now: float, about: int = 0) -> bool:
+        """Begin a change that this server wants, and tell of it."""
+        try:
+            self._local.raft.change_members(target, self._local.raft.configuration.index, now)
+        except FolkmootError:
+            return False  # the next turn sees what has come in between
+        self._tell(text, about)
+        return True
+
+    def _tell(self, text: str, about: int) -> None:
+        if not text:
+            return
+        self.news.append((self._local.multiplexer.time, about, text))
+        self._local.trace(MemberNews(text))
+
+    # -- what is asked for ---------------------------------------------------------------------
+
+    def join(
+        self, now: float, info: MemberInfo, levels: Levels, calls: Calls
+    ) -> dict[str, object] | None:
+        """Take a newcomer in. Asked again and again, until the answer is not None: then the entry
+        that names it is committed. `levels` and `calls` are what it knows.
+        """
+        self._peer_handshake.check_leader()
+        present = self._local.raft.configuration
+        lacks = self.lacking(levels, calls)
+        if lacks:
+            raise BadCommand(f"{lacks}: start the newcomer with what the members have")
+        if present.is_retired(info.certificate):
+            raise BadCommand(
+                f"the certificate of {info.certificate} is that of a member that was removed: "
+                "issue one under a new name, `folkmoot certs issue node NAME`"
+            )
+        known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
+        same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
+        # It knows no member to tell its new address to, so it joins anew.
+        moved = [i for i in known if i not in same and present.members[i].is_new]
+        if known and not moved:
+            return (
+                self._welcome(known[0]) if self._local.raft.commit_index >= present.index else None
+            )
+        if not self._is_settled():
+            return None
+        same += moved
+        if same and present.has_left(NodeId(info.replaces)):
+            info = attrs.evolve(info, replaces=0)  # who had that place has lost its disk, too
+        if info.replaces:
+            self._check_place(info.replaces, same)
+        try:
+            check_reachable(info.peer_address)
+            check_reachable(info.client_address)
+        except ConfigError as error:
+            raise BadCommand(str(error)) from error
+        newcomers = [i for i in present.learners if present.members[i].is_new]
+        if len(newcomers) >= NEWCOMERS_MAX:
+            raise Overloaded(f"{len(newcomers)} newcomers are joining already, the limit")
+        # At its address there was one that lost its disk, or that never got its answer.
+        there = self._answering(same)
+        if there:
+            address = present.members[there[0]].peer_address
+            raise Unavailable(f"member {there[0]} answers at {address}")
+        voters = [i for i in same if i in present.voters]
+        if voters and not info.will_vote and info.replaces != voters[0]:
+            raise BadCommand(
+                f"member {voters[0]}, a voter, has the address {info.peer_address}: remove it first"
+            )
+        if voters and not info.replaces:
+            self._check_place(voters[0], same)
+            info = attrs.evolve(info, replaces=voters[0])
+        node_id = NodeId(present.last_id + 1)
+        base = without(present, [i for i in same if i in present.learners])
+        target = attrs.evolve(
+            base,
+            learners=base.learners | {node_id},
+            members={**base.members, node_id: info},
+            last_id=node_id,
+        )
+        self._local.raft.change_members(target, present.index, now)
+        place = f" in the place of member {info.replaces}" if info.replaces else ""
+        self._tell(f"member {node_id} at {info.peer_address} joins{place}", node_id)
+        return None
+
+    def _welcome(self, node_id: NodeId) -> dict[str, object]:
+        """Return what a newcomer's data directory begins with."""
+        return {
+            "node_id": node_id,
+            "cluster_id": self._lifecycle.cluster_id,
+            "cluster": self._local.config.cluster,
+            "limits": replicated_limits(self._local.config.limits),
+            "levels": dict(self._lifecycle.first_levels()),
+            "succeeds": self._lifecycle.succeeds,
+        }
+
+    def lacking(self, levels: Levels, calls: Calls) -> str:
+        """Say why a server that knows only that would stop at this cluster's log, if it would."""
+        types, present = self._member_types, self._local.raft.configuration
+        return lacking(present.levels, levels) or types.lacking(present.calls, calls)
+
+    def remove(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
+        """Remove a member; return the entry that begins the change, or None: ask again."""
+        present = self._known(node_id)
+        target = without(present, [NodeId(node_id)])
+        text = f"member {node_id} leaves"
+        return self._change(target, after, now, (node_id, text), is_forced=is_forced)
+
+    def promote(self, now: float, node_id: int, after: int, replaces: int) -> int | None:
+        """Have a learner become a voter once it is close, in the place of another if one is named;
+        return the entry that says so, or None: ask again.
+        """
+        present = self._known(node_id)
+        if replaces:
+            self._check_place(replaces)
+            # Else two could wait for each other's place, or one for its own, and neither go.
+            if replaces == node_id:
+                raise BadCommand(f"member {node_id} cannot replace itself: name another one")
+            if present.members[NodeId(replaces)].replaces:
+                raise BadCommand(
+                    f"member {replaces} is to take a place itself: name another one to be replaced"
+                )
+        if node_id not in present.learners:
+            raise BadCommand(f"member {node_id} votes already")
+        info = attrs.evolve(present.members[NodeId(node_id)], will_vote=True, replaces=replaces)
+        target = attrs.evolve(present, members={**present.members, NodeId(node_id): info})
+        return self._change(target, after, now, (node_id, f"member {node_id} is to vote"))
+
+    def demote(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
+        """Have a voter become a learner; return the entry that begins the change, or None: ask
+        again.
+        """
+        present = self._known(node_id)
+        if node_id not in present.voters:
+            raise BadCommand(f"member {node_id} does not vote")
+        one = frozenset([NodeId(node_id)])
+        target = attrs.evolve(
+            present,
+            voters=present.voters - one,
+            learners=present.learners | one,
+            witnesses=present.witnesses - one,
+        )
+        text = f"member {node_id} votes no more"
+        return self._change(target, after, now, (node_id, text), is_forced=is_forced)
+
+    def _change(
+        self,
+        target: Configuration,
+        after: int,
+        now: float,
+        news: tuple[int, str],
+        *,
+        is_forced: bool = False,
+    ) -> int | None:
+        if not is_forced:
+            self._check_majority(target.voters, now)
+            if not self._have_answered(target.voters, now):
+                return None
+        batch = self._local.raft.change_members(target, after, now)
+        self._tell(news[1], news[0])
+        return batch.first_index
+
+    def _known(self, node_id: int) -> Configuration:
+        """Return the configuration in force. Raises where it has no such member."""
+        self._peer_handshake.check_leader()
+        present = self._local.raft.configuration
+        if node_id not in present.members:
+            raise BadCommand(f"there is no member {node_id}: members are {sorted(present.members)}")
+        if present.is_joint:
+            raise Unavailable(f"the change of members of entry {present.index} is under way")
+        return present
+
+    def _check_place(self, node_id: int, leaving: Sequence[int] = ()) -> None:
+        """Raise where nobody can take the place of a member. `leaving` do not take it any more."""
+        members = self._known(node_id).members
+        taking = [i for i, info in members.items() if info.replaces == node_id and i not in leaving]
+        other = next(iter(taking), None)
+        if other is not None:
+            raise BadCommand(f"member {other} takes the place of member {node_id} already")
+
+    def _check_majority(self, voters: Iterable[NodeId], now: float) -> None:
+        """Refuse a set of voters of which no majority answers."""
+        ids = sorted(voters)
+        if not ids:
+            raise BadCommand("it is the only voter: have another one vote first")
+        there = self._answering(ids)
+        if 2 * len(there) <= len(ids):
+            raise Unavailable(
+                f"the voters would be {ids}, and only {there} answer, which is no majority: the "
+                f"cluster could not go on. Replace or remove {sorted({*ids} - {*there})} first"
+            )
+
+    def _have_answered(self, voters: frozenset[NodeId], now: float) -> bool:
+        """Whether a majority of those who are to vote has answered since this was asked first, and
+        one of those who vote now: the change needs both.
+
+        Ask again until it has: one that died a moment ago still counts as heard of.
+        """
+        timeout_s = self._local.config.raft.election_timeout_s
+        if self._asked.voters != voters or now - self._asked.at > timeout_s:
+            self._asked = _Asked(voters, now)
+        progress = self._local.raft.status()["progress"]
+        # By when the question was sent that they answered: the answer may have been on its way.
+        answered = {i for i, known in progress.items() if known["answered_at"] > self._asked.at}
+        answered.add(self._local.node_id)
+        sets = voters, self._local.raft.configuration.voters
+        return all(2 * len(one & answered) > len(one) for one in sets)
+
+    def _answering(self, members: Iterable[NodeId]) -> list[NodeId]:
+        """Return which of them were heard of lately."""
+        progress = self._local.raft.status()["progress"]
+        timeout_s = self._local.config.raft.election_timeout_s
+        return [
+            node_id
+            for node_id in members
+            if node_id == self._local.node_id
+            or (
+                (node_id in progress and progress[node_id]["is_heard"])
+                and progress[node_id]["silent_s"] < timeout_s
+            )
+        ]
+
+
+def without(present: Configuration, leaving: Iterable[NodeId]) -> Configuration:
+    """Return the configuration without some members."""
+    gone = frozenset(leaving)
+    return attrs.evolve(
+        present,
+        voters=present.voters - gone,
+        learners=present.learners - gone,
+        witnesses=present.witnesses - gone,
+        members={i: one for i, one in present.members.items() if i not in gone},
+    )
+
+
+def caught_up(present: Configuration, newcomers: Collection[NodeId]) -> Configuration:
+    """Return the configuration in which newcomers are what they were to become: those who were to
+    vote do, and those whom they replace have left.
+    """
+    replaced = {present.members[node_id].replaces for node_id in newcomers}
+    infos = {i: present.members[i] for i in newcomers if i not in replaced}
+    voting = frozenset(node_id for node_id, one in infos.items() if one.will_vote)
+    base = without(present, [NodeId(one.replaces) for one in infos.values()])
+    plain = {
+        node_id: attrs.evolve(one, is_new=False, will_vote=False, replaces=0)
+        for node_id, one in infos.items()
+    }
+    return attrs.evolve(
+        base,
+        voters=base.voters | voting,
+        learners=base.learners - voting,
+        members={**base.members, **plain},
+    )

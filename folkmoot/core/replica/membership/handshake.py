@@ -1,0 +1,388 @@
+"""The handshake between members, and the addresses that they announce in it.
+
+Pure: no I/O, no clock, no randomness.
+
+Each member opens a link to every other member and sends HELLO. The answer is WELCOME or REFUSED.
+No other frame passes until each side has verified that the other:
+
+- belongs to the same founded cluster (during founding, they repeat the handshake on each change);
+- is the intended member, with its registered data directory and, under TLS, certificate;
+- runs in only one process (core/replica/membership/duplicate_members.py);
+- has not been removed. A lagging server may not know a newer member, which may be the leader.
+  IDs are never reused, so an ID above all known ones identifies a new member.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+
+from folkmoot.core.config import replicated_limits
+from folkmoot.core.errors import ConfigError, NotAMember, NotLeader, RemoteProtocolError
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
+from folkmoot.core.protocol.identity import NO_CLUSTER
+from folkmoot.core.raft import Role
+from folkmoot.core.raft.membership import MemberInfo
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.member_frames import INFO
+from folkmoot.core.replica.membership.duplicate_members import Speakers
+from folkmoot.core.replica.membership.founding import Introduction
+from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+from folkmoot.core.snapshot.bootstrap import check_peer_limits
+from folkmoot.core.types import NodeId
+from folkmoot.transport.address import check_reachable
+from folkmoot.transport.codec import is_dict_of, pack, unpack
+from folkmoot.transport.frame import encode_frame
+
+_Members = Mapping[NodeId, MemberInfo]
+
+
+@attrs.frozen
+class Met:
+    """A member that has introduced itself."""
+
+    node_id: NodeId
+    info: MemberInfo
+    is_up: bool
+    """Whether the two may speak to each other; else they greet again when one of them has news."""
+    told: Mapping[str, Any]
+    """All that it has told of itself."""
+    refusal: str = ""
+    """Why the link must close all the same: it wanted to speak to another member."""
+
+
+class PeerHandshake:
+    """What this server says of itself, and what the others have said."""
+
+    def __init__(self, local: LocalMember, lifecycle: MemberLifecycle) -> None:
+        self._local = local
+        self._lifecycle = lifecycle
+        identity = self._lifecycle.identity
+        config, own = self._local.config, self._local.config.member()
+        self.own = MemberInfo(
+            own.peer_address,
+            own.client_address,
+            identity.directory_id,
+            priority=config.priority,
+            zone=config.zone,
+        )
+        self.told: dict[NodeId, MemberInfo] = {}
+        """What members say of themselves, this one included: see `members`."""
+        if not config.is_embedded:
+            self.told[identity.node_id] = self.own
+        self.speakers = Speakers()
+        self._members: _Members = {}
+        self._members_from: tuple[_Members, _Members] = ({}, {})
+
+    # -- what is said --------------------------------------------------------------------------
+
+    def present(self, certificate: str) -> None:
+        """Say whose certificate this server has. Raises ConfigError if it is not this member's."""
+        node_id = self._local.node_id
+        known = self._local.raft.configuration.certificate_of(node_id)
+        if known not in ("", certificate):
+            raise ConfigError(
+                f"tls.directory has the certificate of {certificate}, but member {node_id} is "
+                f"registered as {known}: use a certificate with that name"
+            )
+        self.own = self.told[node_id] = attrs.evolve(self.own, certificate=certificate)
+
+    def hello(self, to: NodeId) -> bytes:
+        """Return the first frame to another member."""
+        own = self._lifecycle.identity
+        told = {"to": int(to), **self._introduction()}
+        return encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", own.cluster_id, own.node_id, told)
+
+    def welcome(self) -> bytes:
+        """Return the answer to HELLO, with what this server can do."""
+        own = self._lifecycle.identity
+        told = self._introduction() | self._local.multiplexer.directory.machines()
+        told["limits"] = replicated_limits(self._local.config.limits)
+        who = PROTOCOL_VERSION, own.cluster_id, own.node_id
+        return encode(FrameType.WELCOME, *who, *self.leader_fields(), told)
+
+    def _introduction(self) -> dict[str, Any]:
+        said = Introduction.of(self._lifecycle.identity)
+        return {
+            "info": self.own.encode(),
+            "is_founded": said.is_founded,
+            "beginning": said.beginning,
+            **({"machines": said.machines} if said.machines else {}),
+            "started_at": self._local.started_at,
+            "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
+        }
+
+    # -- what is heard -------------------------------------------------------------------------
+
+    def heard_hello(self, body: bytes, identity: str | None = None) -> Met:
+        """Take another member's HELLO. Raises RemoteProtocolError or NotAMember to refuse it.
+
+        `identity` is that of its link.
+        """
+        version, role, cluster_id, node_id, told = decode(FrameType.HELLO, body)
+        self._check_version(node_id, version)
+        own = self._lifecycle.identity.node_id
+        if role != "peer" or type(told) is not dict:
+            raise RemoteProtocolError(
+                f"this is the peer port, which does not accept role {role!r}; clients connect to "
+                f"{self.own.client_address}"
+            )
+        self._check_sender(node_id, cluster_id, told, identity)
+        wanted = told.get("to")
+        if wanted != own:
+            return self._mistaken(node_id, cluster_id, told, wanted)
+        met = self._meet(node_id, cluster_id, told)
+        if met.is_up:
+            self.speakers.speaks(met.node_id, told.get("started_at", 0.0))
+        return self._noted(met)
+
+    def _mistaken(
+        self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], wanted: object
+    ) -> Met:
+        """Take the HELLO of who wanted another member here, as this one or that one has moved.
+
+        It says where the sender is: so the two find each other although both have moved.
+        """
+        info, theirs = _introduced(node_id, cluster_id, told)
+        own = self._lifecycle.identity
+        text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
+        refusal = f"{text}: an address is wrong, or it was refused there and tries the others"
+        if own.is_founded and theirs.is_founded and node_id != own.node_id:
+            self._check_member(theirs)
+            return Met(theirs.node_id, info, False, told, refusal)
+        if not own.is_founded:
+            self._lifecycle.claimed(theirs, wanted)
+        raise RemoteProtocolError(refusal)
+
+    def heard_welcome(
+        self, expected: NodeId, address: str, body: bytes, identity: str | None = None
+    ) -> Met:
+        """Take the answer to HELLO. Raises RemoteProtocolError where it is not for this server."""
+        version, cluster_id, node_id, _, _, told = decode(FrameType.WELCOME, body)
+        self._check_version(node_id, version)
+        if node_id != expected:
+            raise RemoteProtocolError(f"member {node_id} answers at {address}, expected {expected}")
+        _check_abilities(node_id, told)
+        self._check_sender(node_id, cluster_id, told, identity)
+        met = self._meet(node_id, cluster_id, told)
+        if met.is_up:  # until then `Founding` says what differs, and has to keep the link for it
+            check_peer_limits(met.node_id, self._local.config.limits, told.get("limits", {}))
+        return self._noted(met)
+
+    def _check_sender(
+        self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], identity: str | None
+    ) -> None:
+        """Refuse a greeting that does not fit the certificate of its link."""
+        if identity is None:
+            return
+        info, theirs = _introduced(node_id, cluster_id, told)
+        if info.certificate != identity:
+            raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
+        if cluster_id != self._lifecycle.cluster_id:
+            if self._local.raft.committed_configuration.is_retired(identity):
+                raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
+            return  # the two do not come to speak, and `_meet` says why
+        if self._local.raft.committed_configuration.has_left(theirs.node_id):
+            raise NotAMember(f"member {node_id} has been removed from this cluster")
+        self.check_certificate(theirs.node_id, identity)
+
+    def check_certificate(self, node_id: NodeId, identity: str | None) -> None:
+        """Raise RemoteProtocolError unless a link of this identity may speak for that member.
+
+        Where no certificate is known for a member, any but a retired one will do: the cluster has
+        just begun or turned to TLS, and its leader is about to write them down.
+        """
+        raft, own = self._local.raft, self._local.node_id
+        present = raft.configuration
+        if identity is None or own > present.last_id:  # a newcomer knows only who was there once
+            return
+        known = present.certificate_of(node_id)
+        if known == identity:
+            return
+        refused = f"the certificate of {identity} cannot speak as member {node_id}"
+        if known:
+            raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
+        if present.is_retired(identity):
+            raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
+        # Who has a leader learns of new members from it. A lone voter: see
+        # `MemberLifecycle.outgrown`.
+        is_unknown = node_id > present.last_id and node_id != raft.leader
+        if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
+            raise RemoteProtocolError(f"{refused}: no such member is known here")
+        # Only a lone voter goes by the rules: others may have old ones, and refuse their leader.
+        is_shut_out = self._local.multiplexer.sessions.policy.shuts_out(identity)
+        if is_unknown and is_shut_out and present.is_alone(own):
+            raise RemoteProtocolError(f"{refused}: a rule denies it everything")
+
+    def _noted(self, met: Met) -> Met:
+        if met.is_up:
+            self.told[met.node_id] = met.info
+            timeout_ms = met.told.get("election_timeout_ms")
+            if type(timeout_ms) is int:
+                self._local.raft.state.timeouts[met.node_id] = timeout_ms / 1000
+        return met
+
+    @staticmethod
+    def _check_version(node_id: int, version: int) -> None:
+        if version != PROTOCOL_VERSION:
+            text = f"member {node_id} speaks protocol version {version}"
+            raise RemoteProtocolError(f"{text}, this server {PROTOCOL_VERSION}")
+
+    def _meet(self, node_id: int, cluster_id: bytes, told: Mapping[str, Any]) -> Met:
+        """Judge who it is."""
+        info, theirs = _introduced(node_id, cluster_id, told)
+        own = self._lifecycle.identity
+        if node_id == own.node_id:
+            raise RemoteProtocolError(f"{node_id} at {info.peer_address} is no other member")
+        if theirs.cluster_id in self._lifecycle.succeeds:
+            raise NotAMember(
+                f"cluster {theirs.cluster_id.hex()} lost its majority and was replaced (folkmoot "
+                f"recover): move the data of member {node_id} aside, as it may hold writes that "
+                "the new cluster lacks, and restart it with --join"
+            )
+        if own.is_founded and theirs.is_founded:
+            self._check_member(theirs)
+        elif not own.is_founded:
+            self._lifecycle.take_part(theirs)
+        elif theirs.cluster_id != own.cluster_id and not self._is_known(theirs):
+            raise NotAMember(_new_directory(theirs.node_id, own.cluster_id))
+        return Met(theirs.node_id, info, own.is_founded and theirs.is_founded, told)
+
+    def _is_known(self, theirs: Introduction) -> bool:
+        """Whether the cluster has begun with this directory: then these are old words of a first
+        member, and came behind newer ones on another link.
+        """
+        known = self._local.raft.configuration.members.get(theirs.node_id)
+        return known is not None and known.directory_id == theirs.directory_id
+
+    def _check_member(self, theirs: Introduction) -> None:
+        """Refuse who is of another cluster, or no member of this one any more."""
+        own, raft = self._lifecycle.identity, self._local.raft
+        node_id, present = theirs.node_id, raft.configuration
+        if theirs.cluster_id != own.cluster_id:
+            raise RemoteProtocolError(
+                f"member {node_id} belongs to cluster {theirs.cluster_id.hex()}, this server to "
+                f"{own.cluster_id.hex()}: check the addresses"
+            )
+        known = present.members.get(node_id)
+        if present.is_alone(own.node_id) and node_id > present.last_id:
+            self._lifecycle.outgrown(node_id)
+        if present.has_left(node_id) and present.index <= raft.commit_index:
+            raise NotAMember(f"member {node_id} has been removed from this cluster")
+        if known is not None and known.directory_id not in (b"", theirs.directory_id):
+            text = (
+                f"the data directory of member {node_id} is {known.directory_id.hex()}, and this "
+                f"is {theirs.directory_id.hex()}: start it on the right one"
+            )
+            # An entry that is not committed may give the same id to another newcomer.
+            is_certain = present.index <= raft.commit_index
+            raise NotAMember(text) if is_certain else RemoteProtocolError(text)
+
+    def silent(self, met: Met) -> None:
+        """The link has ended on which a member said hello."""
+        if met.is_up:
+            self.speakers.silent(met.node_id)
+        self._lifecycle.silent(met.node_id, met.info.directory_id)
+
+    def change(self, *, is_drained: bool) -> bytes:
+        """Say something else of this server from now on; return the frame that tells the others."""
+        self.own = self.told[self._local.node_id] = attrs.evolve(self.own, is_drained=is_drained)
+        return encode_frame(INFO, pack(self.own.encode()))
+
+    def heard_info(self, sender: NodeId, body: bytes) -> None:
+        """A member says something else of itself. Raises RemoteProtocolError."""
+        try:
+            self.told[sender] = MemberInfo.decode(*unpack(body))
+        except (TypeError, ValueError) as error:
+            raise RemoteProtocolError(f"INFO of member {sender}: {error}") from error
+
+    def lost(self, node_id: NodeId) -> None:
+        """The link to a member is down: it may say something else when it is back."""
+        self.told.pop(node_id, None)
+
+    def members(self) -> _Members:
+        """Return the members with what they say of themselves. The configuration lags behind that:
+        a leader has to write it, and this server may first need a snapshot.
+        """
+        known = self._local.raft.configuration.members
+        if (known, self.told) != self._members_from:  # thousands of clients may ask at once
+            self._members_from, self._members = (known, dict(self.told)), _as_told(known, self.told)
+        return self._members
+
+    def leader_fields(self) -> tuple[int, str]:
+        """The leader's node id and client address.
+
+        0 and "" while none is known, and of one that is no member any more: it hands over.
+        """
+        leader, members = self._local.raft.leader, self._local.raft.configuration.members
+        if leader is None or leader not in members:
+            return (0, "")
+        return (leader, self.members()[leader].client_address)
+
+    def check_leader(self) -> None:
+        """Raise NotLeader, naming who leads, unless this server does."""
+        leader, address = self.leader_fields()
+        if self._local.raft.role is not Role.LEADER:
+            raise NotLeader(
+                f"server {self._local.node_id} does not lead; "
+                f"the leader is {leader or 'unknown'} at {address or '-'}"
+            )
+
+
+def _as_told(known: _Members, told: _Members) -> _Members:
+    said = {i: one.saying(told[i]) if i in told else one for i, one in known.items()}
+    places = Counter(one.peer_address for one in said.values())
+    for node_id, one in known.items():
+        address = said[node_id].peer_address
+        if address != one.peer_address and places[address] > 1:
+            said[node_id] = one  # it has a wrong configuration: another member is there
+    return said
+
+
+def _introduced(
+    node_id: int, cluster_id: bytes, told: Mapping[str, Any]
+) -> tuple[MemberInfo, Introduction]:
+    """Return what a member says of itself. Raises RemoteProtocolError where it is malformed."""
+    is_founded: Any = told.get("is_founded")
+    beginning: Any = told.get("beginning")
+    machines = told.get("machines", [])
+    try:
+        info = MemberInfo.decode(*told["info"])
+        check_reachable(info.peer_address)
+        check_reachable(info.client_address)
+        shapes = type(is_founded), type(beginning), len(cluster_id), len(info.directory_id)
+        if shapes != (bool, dict, len(NO_CLUSTER), len(NO_CLUSTER)) or node_id < 1:
+            raise ValueError(f"{shapes}")
+        if type(machines) is not list:
+            raise TypeError(f"machines {machines!r:.80}")
+    except (KeyError, TypeError, ValueError, ConfigError) as error:
+        raise RemoteProtocolError(
+            f"member {node_id} does not say who it is: {error!r:.100}"
+        ) from error
+    who = NodeId(node_id), cluster_id, info.directory_id
+    return info, Introduction(*who, is_founded, beginning, machines)
+
+
+def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
+    """Refuse malformed machines or limits in a WELCOME: the server's own task works with them."""
+    calls = told.get("calls", {})
+    is_sound = (
+        is_dict_of(int, told.get("limits", {}))
+        and is_dict_of(int, told.get("types", {}))
+        and is_dict_of(dict, calls)
+        and all(is_dict_of(list, shapes) for shapes in calls.values())
+        and all(one and type(one[0]) is int for shapes in calls.values() for one in shapes.values())
+    )
+    if not is_sound:
+        raise RemoteProtocolError(f"member {node_id} tells malformed limits, types or calls")
+
+
+def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:
+    return (
+        f"cluster {cluster_id.hex()} already exists, but the data directory of member {node_id} "
+        "is new: start it on its original directory. If that is lost, add --join with the client "
+        "address of another member"
+    )

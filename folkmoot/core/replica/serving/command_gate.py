@@ -1,0 +1,192 @@
+"""Admission of commands to the log.
+
+Pure: no I/O, no clock, no randomness.
+
+A COMMANDS frame is accepted whole, under its session's next sequence numbers, or refused whole
+with REFUSED_COMMANDS. A refusal uses no sequence number, and later frames are ignored until the
+client resends from that point. Frames that would only make the log grow are refused:
+
+    beyond the window of unacknowledged answers        Overloaded
+    too many pending bytes, from a held session        Overloaded
+    frees nothing while the leader is short of space   StorageFull
+    values that are not in the recorded codec          CodecMismatch
+
+A single command that is invalid in every state is replaced by a marker (admission.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from folkmoot.core.errors import Overloaded, RemoteProtocolError, StorageFull
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import (
+    FrameType,
+    check_count,
+    commands_header,
+    decode_operations,
+    frame_parts_max,
+)
+from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecMismatch, encode_refusal
+from folkmoot.core.protocol.space_shortage import Shortage
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.admission import admitted, wrong_codecs
+from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.read_gate import ReadGate
+from folkmoot.core.replica.storage_full import sift
+
+_CODEC_KEY_BYTES = CODEC_KEY.encode()
+ACKNOWLEDGE_S = 30.0
+"""So long a client may leave answers unacknowledged that keep its next commands out of the log."""
+
+
+class CommandGate:
+    """Takes and refuses the commands of a server's clients."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        outstanding: OutstandingCommands,
+        access_control: AccessControl,
+        member_types: MemberTypes,
+        read_gate: ReadGate,
+        shortage: Callable[[float], Shortage | None],
+        meter: WorkMeter,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._outstanding = outstanding
+        self._access_control = access_control
+        self._member_types = member_types
+        self._read_gate = read_gate
+        self._shortage = shortage
+        self._meter = meter
+        self._limits = local.config.limits
+        self._parts_max = frame_parts_max(self._limits)
+
+    def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Take a COMMANDS frame, or refuse it."""
+        session_id, first, low_water, _ = commands_header(body)
+        outstanding = self._outstanding
+        is_own = session_id != 0 and session_id == connection.session_id
+        if not is_own and not connection.is_for(session_id, FrameType.COMMANDS):
+            return
+        expected = outstanding.sessions[session_id].next_sequence
+        if first != expected and not self._may_skip_to(connection, first):
+            return
+        check_count(FrameType.COMMANDS, body, self._limits.frame_operations_max)
+        operations = decode_operations(body, self._parts_max)
+        count = len(operations)
+        self._meter.work += count
+        # A client that acknowledges what it cannot have is taken to have what came before.
+        unacknowledged = first + count - 1 - min(low_water, first - 1)
+        if unacknowledged > self._limits.session_window or outstanding.size_bytes:
+            overload = self._overload(session_id, unacknowledged, len(body))
+            if overload is not None:
+                self._refuse(connection, first, Overloaded.code, overload)
+                return
+        group = Group(Kind.COMMANDS, count, body, operations)
+        if self._local.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
+            group = self._access_control.sift(connection, group, now)
+        group = admitted(group, self._local.multiplexer, self._member_types)
+        if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
+            state = self._local.multiplexer
+            if records := wrong_codecs(group.decoded, first, state.directory):
+                refusal = encode_refusal(state.index, records)
+                self._refuse(connection, first, CodecMismatch.code, refusal)
+                return
+        shortage = self._shortage(now)
+        if shortage is not None:
+            is_new = low_water >= connection.resumed_at
+            session = self._local.multiplexer.sessions.get(session_id)
+            opened, sequence = ({}, 0) if session is None else (session.opened, session.sequence)
+            is_freeing = partial(
+                self._local.multiplexer.directory.is_freeing,
+                opened=opened,
+                opening=set(),
+                may_come=not is_new or first > sequence + 1,
+            )
+            taken = sift(group, shortage, is_freeing, is_new=is_new)
+            if taken is None:
+                self._refuse(connection, first, StorageFull.code, shortage.message())
+                return
+            group = taken
+        connection.refused_from = 0
+        if self._access_control.record is not None:
+            self._access_control.audit_commands(connection, group)
+        outstanding.add_commands(session_id, group, now)
+
+    def look_at_held(self, now: float) -> None:
+        """Let sessions go on that have acknowledged their answers; give up on those that do not.
+
+        Half of the room must be free, so that each time much is done of what is routed again.
+        """
+        for session_id, since in list(self._outstanding.held.items()):
+            sessions = self._local.multiplexer.sessions
+            session = sessions.get(session_id)
+            assert session is not None, f"session {session_id} is held here, and has ended"
+            bytes_max = sessions.kept.bound(self._limits.session_result_bytes_max)
+            if 2 * session.result_bytes <= bytes_max:
+                self._outstanding.release(session_id)
+            elif now - since > ACKNOWLEDGE_S:
+                text = (
+                    f"session {session_id} has not acknowledged answers of {session.result_bytes} "
+                    f"bytes within {ACKNOWLEDGE_S:g} s"
+                )
+                self._table.refuse(self._table.by_session[session_id], Overloaded(text))
+
+    def _may_skip_to(self, connection: ClientConnection, first: int) -> bool:
+        """Whether commands may go on from sequence `first`, which is not the next one.
+
+        They may where earlier copies of those between were applied while the client was sending
+        again what came before. False where they were sent before the client learned that an earlier
+        frame was refused. Raises RemoteProtocolError for any other gap, and for what came already.
+        """
+        session_id = connection.session_id
+        expected = self._outstanding.expected(session_id)
+        if first < expected:
+            raise RemoteProtocolError(f"COMMANDS from sequence {first} again, expected {expected}")
+        if connection.refused_from:
+            return False
+        session = self._local.multiplexer.sessions.get(session_id)
+        if session is None or first > session.sequence + 1:
+            raise RemoteProtocolError(f"COMMANDS from sequence {first}, expected {expected}")
+        self._outstanding.skip_to(session_id, first)
+        return True
+
+    def _overload(self, session_id: int, unacknowledged: int, size_bytes: int) -> str | None:
+        """Say which limit keeps commands out; None: they may be taken.
+
+        `unacknowledged` are the session's commands whose answers the client does not have, with
+        these. No more answers than the window has are kept: what lies beyond could never be
+        applied.
+        """
+        window = self._limits.session_window
+        outstanding = self._outstanding
+        if unacknowledged > window:
+            return (
+                f"server {self._local.node_id}: {unacknowledged} commands of this session "
+                "would have no acknowledged answer; "
+                f"{window} may (session_window, which WELCOME tells)"
+            )
+        if outstanding.is_full(session_id, size_bytes):
+            return (
+                f"server {self._local.node_id}: {size_bytes} bytes of commands, while "
+                f"{outstanding.size_bytes} wait for the log, are too many (pending_bytes_max is "
+                f"{outstanding.bytes_max}), or the session must acknowledge its answers first"
+            )
+        return None
+
+    def _refuse(self, connection: ClientConnection, first: int, code: str, why: str) -> None:
+        """Take nothing from sequence `first` on, until it comes again."""
+        connection.refused_from = first
+        if connection.reads_behind:
+            self._read_gate.commands_refused(connection, first)
+        connection.send(FrameType.REFUSED_COMMANDS, first, code, why)

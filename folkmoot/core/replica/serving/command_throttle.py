@@ -1,0 +1,54 @@
+"""Delays commands on a leader whose log would otherwise fill its disk.
+
+Pure: no I/O, no clock, no randomness. `DiskBudget` sets the rate, and `routing.py` drives it.
+
+Deletes are accepted on a low disk, but each takes log space until the next compaction, even if it
+frees nothing. Rejecting them would not help: the rejection is a log entry too, and releases must
+succeed. So they wait here. The queue is bounded by what servers let their clients have outstanding.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Iterable
+
+from folkmoot.core.protocol.batch import BATCH_HEADER, COMMANDS_HEADER, Group, Kind
+
+BURST_S = 1.0
+"""Unused allowance accumulates for at most this long."""
+
+
+class CommandThrottle:
+    """A token bucket that serves sessions in turn, and keeps the order within each."""
+
+    def __init__(self) -> None:
+        self.waiting: dict[int, OrderedDict[tuple[int, int], Group]] = {}
+        """By session, then by (first sequence, count): servers resend what is not answered."""
+        self._allowance = 0.0
+        """Bytes that may pass now. One frame may overdraw it, so no frame is too large."""
+        self._refilled_at = -math.inf
+
+    def admit(self, groups: Iterable[Group], bytes_per_s: float, now: float) -> list[Group]:
+        """Queue `groups`, and return what may be proposed now. Only commands ever wait."""
+        if bytes_per_s == math.inf:
+            waiting, self.waiting, self._refilled_at = self.waiting, {}, -math.inf
+            return [*(group for queue in waiting.values() for group in queue.values()), *groups]
+        earned = (now - self._refilled_at) * bytes_per_s
+        self._allowance = min(self._allowance + earned, BURST_S * bytes_per_s)
+        self._refilled_at = now
+        admitted, others = [], []
+        for group in groups:
+            if group.kind == Kind.COMMANDS:
+                session_id, first, _, _ = COMMANDS_HEADER.unpack_from(group.payload)
+                self.waiting.setdefault(session_id, OrderedDict())[first, group.count] = group
+            else:
+                others.append(group)
+        while self.waiting and self._allowance > 0:
+            session_id = next(iter(self.waiting))
+            queue = self.waiting.pop(session_id)
+            admitted.append(queue.popitem(last=False)[1])
+            self._allowance -= BATCH_HEADER.size + len(admitted[-1].payload)
+            if queue:
+                self.waiting[session_id] = queue
+        return admitted + others

@@ -1,0 +1,73 @@
+"""A server's client connections: lookup, refusal and removal.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from folkmoot.core.errors import FolkmootError, Unavailable
+from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.replica.serving.connection import ClientConnection
+
+
+class ConnectionTable:
+    """All client connections of one server.
+
+    - `by_session` holds the connection that last opened or resumed each session.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self.limit = limit
+        """The maximum number of connections. The driver lowers it to fit the open file limit."""
+        self.connections: dict[ClientConnection, None] = {}
+        """In order of arrival, which keeps iteration deterministic."""
+        self.origins: Counter[str] = Counter()
+        """The number of connections from each origin."""
+        self.by_session: dict[int, ClientConnection] = {}
+        self.on_closed: list[Callable[[ClientConnection], None]] = []
+        """Each part that keeps state per connection adds its cleanup here."""
+
+    def add(self, connection: ClientConnection) -> None:
+        """Take a client's connection."""
+        self.connections[connection] = None
+        self.origins[connection.origin] += 1
+
+    def refuse(self, connection: ClientConnection, error: FolkmootError) -> None:
+        """Say why, and close."""
+        connection.send(FrameType.REFUSED, error.code, Exception.__str__(error))
+        connection.flush()
+        connection.link.close(str(error))
+        self.closed(connection)
+
+    def closed(self, connection: ClientConnection) -> None:
+        """A connection is gone.
+
+        Its session lives on until it is resumed, closed or silent for too long.
+        """
+        if connection in self.connections:
+            del self.connections[connection]
+            self.origins[connection.origin] -= 1
+            if not self.origins[connection.origin]:
+                del self.origins[connection.origin]
+        for forget in self.on_closed:
+            forget(connection)
+
+    def send_away(self, count: int) -> None:
+        """Have so many clients go elsewhere with their sessions."""
+        for connection in list(self.by_session.values())[:count]:
+            self.refuse(connection, Unavailable("this server is drained"))
+
+    def cluster_begun(self) -> None:
+        """Have all clients connect again: they have not been told yet which cluster this is, and
+        would go on in another one.
+        """
+        for connection in list(self.connections):
+            if connection.greeted:
+                self.refuse(connection, Unavailable("the cluster has just begun: connect again"))
+
+    def status(self) -> dict[str, object]:
+        """Return this part of the server's status."""
+        return {"connections": len(self.connections), "connections_max": self.limit}

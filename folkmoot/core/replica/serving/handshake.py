@@ -1,0 +1,118 @@
+"""Answers a client's HELLO, and keeps clients informed of the members and the leader.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.config import limits_for_clients
+from folkmoot.core.errors import OtherCluster, RemoteProtocolError, Unavailable
+from folkmoot.core.protocol.client_frames import (
+    PROTOCOL_VERSION,
+    SMALL_BYTES_MAX,
+    FrameType,
+    decode,
+    encode,
+)
+from folkmoot.core.protocol.codec_record import CODEC_KEY
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+
+
+class ClientHandshake:
+    """The server's side of the client handshake."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        lifecycle: MemberLifecycle,
+        peer_handshake: PeerHandshake,
+        access_control: AccessControl,
+        meter: WorkMeter,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._lifecycle = lifecycle
+        self._peer_handshake = peer_handshake
+        self._access_control = access_control
+        self._meter = meter
+        self._welcome: tuple[tuple[object, ...], bytes] = ((), b"")
+        """The last WELCOME, and what it was made of: mostly it is the same for all."""
+
+    def hello(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Validate a HELLO frame, and answer with WELCOME."""
+        self._meter.work += GREETING_WORK
+        version, role, cluster_id, _, told = decode(FrameType.HELLO, body)
+        if version != PROTOCOL_VERSION:
+            raise RemoteProtocolError(
+                f"the client speaks protocol version {version}, this server {PROTOCOL_VERSION}"
+            )
+        if role != "client":
+            raise RemoteProtocolError(
+                f"role {role!r} on the listener for clients; members connect to the peer address"
+            )
+        if not connection.greeted:
+            self._access_control.identify(
+                connection, told.get("token") if type(told) is dict else 0
+            )
+        succeeds = self._lifecycle.succeeds  # their clients go on here, with a new session
+        if cluster_id not in (b"", self._lifecycle.cluster_id, *succeeds):
+            if not self._lifecycle.cluster_id:  # it may yet turn out to be the client's
+                raise Unavailable("this server's cluster has not begun yet")
+            raise OtherCluster(
+                f"the client belongs to cluster {cluster_id.hex()}, "
+                f"this server to {self._lifecycle.cluster_id.hex()}"
+            )
+        if connection.greeted:
+            raise RemoteProtocolError("a second HELLO")
+        connection.greeted = True
+        connection.link.frame_bytes_max = SMALL_BYTES_MAX
+        connection.put(self._welcome_frame())
+
+    def _welcome_frame(self) -> bytes:
+        # To the power of two above, so that few frames differ.
+        sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
+        leader, others = self._peer_handshake.leader_fields(), self._others()
+        made_of = (self._lifecycle.cluster_id, *leader, sessions, others)
+        if self._welcome[0] != made_of:
+            limits = limits_for_clients(self._local.config.limits) | {
+                "cluster": self._local.config.cluster,
+                "members": others,
+                "succeeds": self._lifecycle.succeeds,
+                "sessions": sessions,
+                "resuming_is_a_sign": True,
+                CODEC_KEY: True,
+            }
+            fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
+            frame = encode(FrameType.WELCOME, *fields, *leader, limits)
+            self._welcome = (made_of, frame)
+        return self._welcome[1]
+
+    def _others(self) -> list[str]:
+        """Where clients reach the other members."""
+        members = sorted(self._peer_handshake.members().items())
+        return [one.client_address for node_id, one in members if node_id != self._local.node_id]
+
+    def members_changed(self) -> None:
+        """Tell all clients where else they can go from now on."""
+        frame = encode(FrameType.MEMBERS, self._others())
+        for connection in self._table.connections:
+            if connection.greeted:
+                connection.put(frame)
+
+    def leader_changed(self) -> None:
+        """Tell all clients who leads. Those who wait for their session hear it with that: a write
+        less for each of the thousands that come when a leader has died.
+        """
+        frame = encode(FrameType.LEADER, *self._peer_handshake.leader_fields())
+        for connection in self._table.connections:
+            if connection.is_resuming:
+                connection.later = frame
+            elif connection.greeted:
+                connection.put(frame)

@@ -1,0 +1,144 @@
+"""Admission of reads: validates READ frames and queues them by consistency level.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from folkmoot.core.errors import FolkmootError, Overloaded, RemoteProtocolError
+from folkmoot.core.protocol.client_frames import (
+    DIRECTORY,
+    FrameType,
+    check_count,
+    check_operation,
+    decode,
+    error_fields,
+    frame_parts_max,
+)
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
+from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.types import Consistency
+
+_BEYOND_ALL = 1 << 64
+"""A sequence that is too large for any frame."""
+_DOES_IT_SERVE = [[DIRECTORY, "count", []]]
+"""The read by which clients find out whether a server serves: no quota may refuse it."""
+_CONSISTENCIES = {level.value: level for level in Consistency}
+
+
+class ReadGate:
+    """Accepts or refuses the reads of a server's clients."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        reads: ReadQueue,
+        access_control: AccessControl,
+        meter: WorkMeter,
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._reads = reads
+        self._access_control = access_control
+        self._meter = meter
+
+    def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Queue a READ frame, or refuse it."""
+        limits = self._local.config.limits
+        check_count(FrameType.READ, body, limits.frame_operations_max)
+        request_id, level_name, at_least, after_sequence, operations = decode(
+            FrameType.READ, body, frame_parts_max(limits)
+        )
+        level = _CONSISTENCIES.get(level_name)
+        if level is None:
+            raise RemoteProtocolError(
+                f"READ with consistency {level_name!r}; known are {sorted(_CONSISTENCIES)}"
+            )
+        self._meter.work += len(operations)
+        for operation in operations:
+            check_operation(operation)
+        if connection.refused_from:  # sent before the client learned of it
+            after_sequence = min(after_sequence, connection.refused_from - 1)
+        count = len(operations)
+        read = PendingRead(
+            connection, request_id, at_least, connection.session_id, after_sequence, body, count
+        )
+        read.arrived_at = now
+        overload: FolkmootError | None = self._reads.overload(read, limits)
+        if connection.identity not in ("", LOCAL):
+            access_control = self._access_control
+            access_control.check_client(connection)
+            if access_control.must_catch_up(connection):
+                level = Consistency.LINEARIZABLE
+            if overload is None and operations != _DOES_IT_SERVE:
+                overload = access_control.spend(connection, count, now)
+        if overload is not None:
+            if connection.link.is_full:
+                raise overload  # it does not read its answers: the refusal would wait, too
+            errors = [[at, *error_fields(overload)] for at in range(count)]
+            connection.send(FrameType.READ_RESULTS, request_id, 0, [None] * count, errors)
+            return
+        self.make_room_for(read)
+        self._reads.take(read, operations, self._local.config.limits)
+        if level is Consistency.SEQUENTIAL:
+            sequence = self._sequence_of(connection.session_id)
+            self._reads.add_sequential(read, sequence, self._local.raft.commit_index)
+        elif (
+            level is Consistency.LEASE
+            and self._local.multiplexer.index >= at_least
+            and self._local.raft.lease_valid(now)
+        ):
+            self._reads.leased.append(read)
+        else:
+            self._reads.unconfirmed.append(read)
+
+    def when_current(self, read: PendingRead) -> None:
+        """Let what is no read wait like one, for the log's end. Raises Overloaded."""
+        reads, limits = self._reads, self._local.config.limits
+        overload = reads.overload(read, limits)
+        if overload is not None:
+            raise overload
+        reads.take(read, [], limits)
+        reads.unconfirmed.append(read)
+
+    def _sequence_of(self, session_id: int) -> int:
+        """The last sequence that a session has come to; of one that is gone nothing comes."""
+        session = self._local.multiplexer.sessions.get(session_id)
+        return _BEYOND_ALL if session is None else session.sequence
+
+    def let_reads_go(self, connection: ClientConnection) -> None:
+        """Commands that a connection's reads waited for were applied, or never will be."""
+        sequence = self._sequence_of(connection.session_id)
+        reads, commit_index = self._reads, self._local.raft.commit_index
+        reads.session_came(connection, sequence, commit_index)
+
+    def commands_refused(self, connection: ClientConnection, first: int) -> None:
+        """Release the reads that waited for commands from sequence `first` on."""
+        self._reads.refused(connection, first)
+        self.let_reads_go(connection)
+
+    def make_room_for(self, read: PendingRead) -> None:
+        """Keep to the server's limit on waiting reads: who has the most is sent away, of the origin
+        that has the most.
+        """
+        limit, reads = self._local.config.limits.pending_read_bytes_max, self._reads
+        if reads.count and reads.size_bytes + read.size_bytes > limit:
+            origins: Counter[str] = Counter()
+            for one in self._table.connections:
+                origins[one.origin] += one.read_bytes
+            greatest = max(
+                self._table.connections, key=lambda one: (origins[one.origin], one.read_bytes)
+            )
+            text = f"the reads that wait here take {reads.size_bytes} bytes, the limit is {limit}"
+            error = Overloaded(f"{text}: this connection has the most, {greatest.read_bytes}")
+            if greatest is read.connection:
+                raise error
+            self._table.refuse(greatest, error)

@@ -1,0 +1,274 @@
+"""Binds replicated sessions to connections: open, resume, keep-alive and close.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable
+
+from folkmoot.core.diagnostics.audit import DENIED
+from folkmoot.core.errors import PermissionDenied, RemoteProtocolError, Unavailable
+from folkmoot.core.protocol.client_frames import RESUMED, SECRET_BYTES, FrameType, decode, encode
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.routing import Router
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
+from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.output import ClientOutput
+from folkmoot.core.replica.serving.read_gate import ReadGate
+from folkmoot.core.replica.serving.read_queue import PendingRead
+from folkmoot.core.replica.serving.session_delivery import SessionDelivery
+from folkmoot.core.state.apply_results import Ended, Opened
+from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
+from folkmoot.core.state.sessions import Kept, encode_close, encode_open, hash_secret
+
+DISCONNECTED_MAX = 10_000
+"""So many sessions without their connection are remembered: those that lost it last."""
+ELSEWHERE_MS = 1000
+"""Who was heard of so long after his connection here had ended had one elsewhere."""
+_OWN_SIGNS = 1 << 62
+"""Keep-alives that servers send for clients have numbers from here on."""
+
+
+class ClientSessions:
+    """Handles session frames, and tells clients what the log did to their sessions."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        table: ConnectionTable,
+        outstanding: OutstandingCommands,
+        router: Router,
+        access_control: AccessControl,
+        read_gate: ReadGate,
+        answers: ClientOutput,
+        meter: WorkMeter,
+        is_drained: Callable[[], bool],
+    ) -> None:
+        self._local = local
+        self._table = table
+        self._outstanding = outstanding
+        self._router = router
+        self._access_control = access_control
+        self._read_gate = read_gate
+        self._answers = answers
+        self._meter = meter
+        self._is_drained = is_drained
+        self._disconnected: dict[int, float] = {}
+        """Sessions whose connection was here last, as far as is known, and when it ended."""
+        self._opening: dict[bytes, ClientConnection] = {}
+
+    def open_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Route an OPEN_SESSION frame to the log."""
+        secret, timeout_ms, name = decode(FrameType.OPEN_SESSION, body)
+        _check_secret(secret)
+        self._access_control.check_client(connection)
+        self._check_drained()
+        if connection.has_session:
+            raise RemoteProtocolError("OPEN_SESSION on a connection that has a session")
+        limits = self._local.config.limits
+        low, high = (
+            int(limits.session_timeout_min_s * 1000),
+            int(limits.session_timeout_max_s * 1000),
+        )
+        secret_hash = hash_secret(secret)
+        connection.opening = secret_hash
+        self._opening[secret_hash] = connection
+        timeout_ms = min(max(timeout_ms, low), high)
+        proved = connection.identity, connection.token_hash
+        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved)
+        self._outstanding.add_open(secret_hash, group)
+
+    def resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Take a session over.
+
+        This server may lag behind the one that opened it, so it first reads the log's end.
+        """
+        self._meter.work += GREETING_WORK
+        session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
+        _check_secret(secret)
+        self._access_control.check_client(connection)
+        self._check_drained()
+        if connection.has_session:
+            raise RemoteProtocolError("RESUME_SESSION on a connection that has a session")
+        if first_sequence < 1:
+            raise RemoteProtocolError("RESUME_SESSION from sequence 0: the first one is 1")
+        resume = (session_id, hash_secret(secret), event_index, first_sequence)
+        self._read_gate.when_current(PendingRead(connection, 0, 0, 0, 0, b"", 0, resume))
+        connection.is_resuming = True
+
+    def _check_drained(self) -> None:
+        if self._is_drained():
+            raise Unavailable("this server is drained: it takes no sessions")
+
+    def resume(self, connection: ClientConnection, resume: tuple[int, bytes, int, int]) -> None:
+        """Hand a session over to this connection; what it has missed is told behind SESSION."""
+        session_id, secret_hash, event_index, first_sequence = resume
+        connection.is_resuming = False
+        session = self._local.multiplexer.sessions.get(session_id)
+        if (
+            session is None
+            or not session.is_of(connection.identity, connection.token_hash)
+            or not hmac.compare_digest(session.secret_hash, secret_hash)
+        ):
+            connection.send(
+                FrameType.SESSION_ENDED, session_id, "unknown", self._local.multiplexer.index
+            )
+            return
+        if first_sequence <= session.low_water:
+            text = f"RESUME_SESSION {session_id} from sequence {first_sequence}"
+            why = f"all answers up to {session.low_water} were acknowledged, and are gone"
+            self._table.refuse(connection, RemoteProtocolError(f"{text}: {why}"))
+            return
+        first_sequence = min(first_sequence, session.sequence + 1)
+        self._attach(connection, session_id, SessionDelivery(session, first_sequence, event_index))
+        self._outstanding.attach(session_id, first_sequence)
+        connection.resumed_at = first_sequence
+        connection.send(
+            FrameType.SESSION,
+            session_id,
+            session.timeout_ms,
+            self._local.multiplexer.index,
+            session.sequence,
+        )
+        self._answers.news(connection)
+        self._keep_resumed(connection)
+
+    def _keep_resumed(self, connection: ClientConnection) -> None:
+        """Put a sign of life into the log for a client that was alive when it asked to resume: so
+        thousands that come at once need not each be heard once more.
+
+        Its number is that of no other, as one of an earlier connection may still be under way, here
+        or elsewhere: that is no sign of this one.
+        """
+        session_id = connection.session_id
+        moment = int(self._local.clock() * 1_000_000)
+        connection.sign = _OWN_SIGNS + (moment << 8 | self._local.node_id & 0xFF)
+        self._outstanding.keep_alives[session_id] = [session_id, 0, 0, connection.sign]
+        self._router.keep_alive(session_id)
+
+    def _attach(
+        self, connection: ClientConnection, session_id: int, delivery: SessionDelivery | None
+    ) -> None:
+        older = self._table.by_session.pop(session_id, None)
+        if older is not None and older is not connection:
+            older.link.close("the session was resumed on another connection")
+            self._table.closed(older)
+        self._disconnected.pop(session_id, None)
+        connection.session_id = session_id
+        connection.link.frame_bytes_max = self._local.config.limits.frame_bytes_max
+        connection.delivery = delivery
+        connection.opening = b""
+        self._table.by_session[session_id] = connection
+
+    def keep_alive(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Route a KEEP_ALIVE frame to the log."""
+        fields = decode(FrameType.KEEP_ALIVE, body)
+        if connection.is_for(fields[0], FrameType.KEEP_ALIVE):
+            self._outstanding.keep_alives[fields[0]] = fields
+            self._router.keep_alive(fields[0])
+
+    def close_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Route a CLOSE_SESSION frame to the log."""
+        (session_id,) = decode(FrameType.CLOSE_SESSION, body)
+        if connection.is_for(session_id, FrameType.CLOSE_SESSION):
+            self._outstanding.add_close(session_id, encode_close(session_id))
+
+    def touched(self, session_id: int) -> None:
+        """The session has answers or events that its client, if it is here, is to be told."""
+        connection = self._table.by_session.get(session_id)
+        if connection is not None:
+            if connection.reads_behind:
+                self._read_gate.let_reads_go(connection)
+            self._answers.news(connection)
+
+    def session_opened(self, opened: Opened) -> None:
+        """Tell the client that waits for it, if it is still here."""
+        connection = self._opening.pop(opened.secret_hash, None)
+        if connection is None:
+            return
+        connection.opening = b""
+        if opened.refused is not None:
+            connection.send(FrameType.REFUSED, opened.refused[0], opened.refused[1])
+            connection.flush()
+            connection.link.close(opened.refused[1])
+            self._table.closed(connection)
+            return
+        session = self._local.multiplexer.sessions.get(opened.session_id)
+        if session is not None and not session.is_of(connection.identity, connection.token_hash):
+            self._access_control.audit(DENIED, connection, operation="open a session")
+            self._table.refuse(connection, PermissionDenied("this secret is another identity's"))
+            return
+        self._access_control.is_current = True
+        # One that was opened before may have ended in the same batch: the client hears so next.
+        sequence = 0 if session is None else session.sequence
+        delivery = None if session is None else SessionDelivery(session, sequence + 1, 0)
+        self._attach(connection, opened.session_id, delivery)
+        self._outstanding.attach(opened.session_id, sequence + 1)
+        connection.send(
+            FrameType.SESSION,
+            opened.session_id,
+            opened.timeout_ms,
+            self._local.multiplexer.index,
+            sequence,
+        )
+
+    def kept(self, kept: Kept) -> None:
+        """Tell the client that its sign of life is in the log."""
+        connection = self._table.by_session.get(kept.session_id)
+        if connection is None:
+            return
+        if kept.number < _OWN_SIGNS:
+            connection.send(FrameType.KEPT, kept.number, kept.index)
+        elif kept.number == connection.sign:
+            connection.send(FrameType.KEPT, RESUMED, kept.index)
+
+    def session_ended(self, ended: Ended) -> None:
+        """Tell the client, after the last answers; its connection may open another session."""
+        connection = self._table.by_session.pop(ended.session_id, None)
+        self._outstanding.detach(ended.session_id)
+        self._report_loss(ended, connection)
+        if connection is not None:
+            connection.session_id = connection.resumed_at = connection.refused_from = 0
+            connection.ended_session = ended.session_id
+            self._read_gate.let_reads_go(connection)
+            connection.ending = encode(
+                FrameType.SESSION_ENDED, ended.session_id, ended.reason, ended.index
+            )
+            self._answers.news(connection)
+
+    def _report_loss(self, ended: Ended, connection: ClientConnection | None) -> None:
+        """Tell all servers how the connection was of a session that was not heard of any more."""
+        disconnected_at = self._disconnected.pop(ended.session_id, None)
+        if ended.reason != "expired" or (connection is None and disconnected_at is None):
+            return
+        what, ago_s = SILENT, 0.0
+        if connection is None and disconnected_at is not None:
+            what, ago_s = DISCONNECTED, self._local.clock() - disconnected_at
+        node_id, ago_ms = self._local.node_id, round(1000 * ago_s)
+        known = self._local.multiplexer.journal.ended.get(ended.session_id)
+        if known is None or ago_ms > known.ended_at - known.last_seen + ELSEWHERE_MS:
+            return  # it was heard of since, from another server
+        report = LossReport(ended.session_id, node_id, what, ago_ms, "")
+        self._outstanding.add_report(report.session, report.as_group())
+
+    def forget(self, connection: ClientConnection) -> None:
+        """Detach a closed connection from its session, which stays open."""
+        if self._opening.get(connection.opening) is connection:  # else its client asked again
+            del self._opening[connection.opening]
+            self._outstanding.forget_open(connection.opening)
+        if self._table.by_session.get(connection.session_id) is connection:
+            del self._table.by_session[connection.session_id]
+            self._outstanding.detach(connection.session_id)
+            self._disconnected[connection.session_id] = self._local.clock()
+            if len(self._disconnected) > DISCONNECTED_MAX:
+                del self._disconnected[next(iter(self._disconnected))]
+
+
+def _check_secret(secret: bytes) -> None:
+    if len(secret) != SECRET_BYTES:
+        raise RemoteProtocolError(f"a session's secret has {SECRET_BYTES} bytes, got {len(secret)}")

@@ -1,0 +1,231 @@
+"""The operations that change and show the access policy, or end a session. Said to the directory.
+
+Pure: no I/O, no clock, no randomness. All need the right to operate the cluster.
+
+TAKING A RIGHT AWAY ends each session that has a resource open for which it needed that right. So
+its watches end, events that wait for it are not delivered, and it is granted nothing that it waited
+for. It ends early, as sessions do that leave their events unread: its locks pass on only when its
+client must have noticed. That client goes on with a new session, and with the rights that are left.
+REVOKING A TOKEN ends the sessions that were opened with it, in the same way.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sized
+from typing import Annotated, Any
+
+import attrs
+
+from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
+from folkmoot.core.state.access.policy import ACTIONS, CLIENT, QUOTAS, Policy, Rule, Token
+from folkmoot.core.state.context import EntryContext, ReadContext
+from folkmoot.core.state.journal import EVICTED, REVOKED
+from folkmoot.core.state.machine import Machine, command, frees, operates, query
+from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
+
+ENTRIES_MAX = 2000
+"""Rules, tokens and quotas: so many of each. They are written into every snapshot."""
+TOKEN_ID_BYTES = 6
+"""So much of its hash names a token for operators."""
+_LASTING = frozenset({"read", "lock", "consume"})
+"""Rights that a session goes on using after its command: it watches, waits or holds."""
+_PATTERN = re.compile(r"(client|node)/([A-Za-z0-9][A-Za-z0-9._@-]{0,99}\*?|\*)")
+
+Word = Annotated[str, Size(128)]
+Name = Annotated[str, Size(512)]
+Amount = Annotated[int, Between(-1, INDEX_MAX)]
+"""Of a quota; -1 takes the limit away."""
+
+
+class PolicyCommands(Machine):
+    """The part of the directory that is about access.
+
+    - Whoever changes the rules may still change them afterwards.
+
+    All commands are taken while the disk is almost full: a right must be revocable then, too.
+    """
+
+    _sessions: SessionTable
+
+    @command
+    @frees
+    @operates
+    def set_rules(
+        self,
+        context: EntryContext,
+        who: Word,
+        name: Name,
+        actions: Annotated[list[Word], Count(len(ACTIONS))],
+        allows: bool | None,
+    ) -> int:
+        """Allow or deny actions, in the place of the rules that there were for them; None removes
+        those. Return how many there were.
+        """
+        _check_pattern(who)
+        _check_known(actions, ACTIONS, "action")
+        policy, keys = self._sessions.policy, [(who, name, one) for one in dict.fromkeys(actions)]
+        kept = [rule for rule in policy.rules if rule[:3] not in keys]
+        rules = kept if allows is None else kept + [Rule(*key, allows) for key in keys]
+        _check_count(rules, "rules")
+        self._adopt(context, attrs.evolve(policy, rules=tuple(sorted(rules))))
+        effect = "remove" if allows is None else "allow" if allows else "deny"
+        if self._sessions.policy.rules != policy.rules:
+            context.audit("rule", effect=effect, who=who, name=name, actions=list(actions))
+        return len(policy.rules) - len(kept)
+
+    @command
+    @frees
+    @operates
+    def enforce_rules(self, context: EntryContext, is_on: bool) -> None:
+        """Let the rules hold, or let every client do everything."""
+        self._adopt(context, attrs.evolve(self._sessions.policy, is_on=is_on))
+        context.audit("authorization", on=is_on)
+
+    @command
+    @frees
+    @operates
+    def set_quota(
+        self,
+        context: EntryContext,
+        who: Word,
+        amounts: Annotated[dict[Word, Amount], Count(len(QUOTAS))],
+    ) -> None:
+        """Set limits for each identity that fits a pattern."""
+        _check_pattern(who)
+        _check_known(list(amounts), QUOTAS, "quota")
+        if amounts.get("sessions") == 0 or amounts.get("rate") == 0:
+            raise BadCommand("a quota of 0 sessions or operations: deny by a rule instead")
+        policy = self._sessions.policy
+        merged = {**policy.quotas.get(who, {}), **amounts}
+        quotas = {**policy.quotas, who: {one: most for one, most in merged.items() if most >= 0}}
+        quotas = {pattern: quota for pattern, quota in quotas.items() if quota}
+        _check_count(quotas, "quotas")
+        self._adopt(context, attrs.evolve(policy, quotas=quotas))
+        context.audit("quota", who=who, amounts=dict(amounts))
+
+    @command
+    @frees
+    @operates
+    def add_token(
+        self,
+        context: EntryContext,
+        identity: Word,
+        digest: Annotated[bytes, Size(32, 32)],
+        ends_at: Annotated[int, Between(0, 1 << 36)],
+    ) -> str:
+        """Let whoever has the token with this hash be that client; return the token's id."""
+        _check_pattern(identity)
+        if not identity.startswith(CLIENT) or identity.endswith("*"):
+            raise BadCommand(f"a token is for one client, and {identity!r} is none")
+        policy = self._sessions.policy
+        tokens = {**policy.tokens, digest: Token(identity, ends_at)}
+        _check_count(tokens, "tokens")
+        self._adopt(context, attrs.evolve(policy, tokens=tokens))
+        context.audit("token issued", who=identity, id=token_id(digest))
+        return token_id(digest)
+
+    @command
+    @frees
+    @operates
+    def revoke_tokens(self, context: EntryContext, which: Word) -> list[str]:
+        """Forget the token with this id, or all of this identity; return their ids."""
+        policy = self._sessions.policy
+        kept = {
+            digest: token
+            for digest, token in policy.tokens.items()
+            if which not in (token.identity, token_id(digest))
+        }
+        ids = [token_id(digest) for digest in policy.tokens if digest not in kept]
+        self._adopt(context, attrs.evolve(policy, tokens=kept))
+        if ids:
+            gone = policy.tokens.keys() - kept.keys()
+            context.revoked += [(one, REVOKED) for one in self._sessions if one.token_hash in gone]
+            context.unsettled = True
+            context.audit("token revoked", ids=ids)
+        return ids
+
+    @command
+    @frees
+    @operates
+    def end_session(self, context: EntryContext, session_id: int) -> bool:
+        """End another session; False where there is none. Its locks pass on after its timeout."""
+        if session_id == context.session:
+            raise BadCommand(f"session {session_id} is the one that asks: close it instead")
+        session = self._sessions.get(session_id)
+        if session is not None:
+            context.audit("admin", operation="end_session", arguments=[session_id])
+            context.revoked.append((session, EVICTED))
+            context.unsettled = True
+        return session is not None
+
+    @query
+    @operates
+    def show_policy(self, context: ReadContext) -> dict[str, Any]:
+        """Return all of it, and who asks."""
+        policy = self._sessions.policy
+        return {
+            "you": context.identity,
+            "on": policy.is_on,
+            "rules": [list(rule) for rule in policy.rules],
+            "tokens": [[token_id(digest), *token] for digest, token in policy.tokens.items()],
+            "quotas": policy.quotas,
+        }
+
+    def _adopt(self, context: EntryContext, new: Policy) -> None:
+        """Put a policy in force, and end the sessions that rely on what it takes away."""
+        old, identity = self._sessions.policy, context.identity
+        if not identity:
+            raise BadCommand(
+                "rules, tokens and quotas need TLS, by which clients prove who they are: give the "
+                "servers certificates first (`folkmoot certs`)"
+            )
+        if not new.allows(identity, "admin"):
+            raise ConditionFailed(
+                f"{identity} could not change the rules any more after this: keep `admin` on '*' "
+                "for it, or let another administrator do it"
+            )
+        self._sessions.policy = new
+        if (new.is_on, new.rules) != (old.is_on, old.rules):
+            for who, sessions in sorted(self._sessions.by_identity.items()):
+                if old.rights_of(who).rules != new.rights_of(who).rules:
+                    context.revoked += [
+                        (one, REVOKED) for one in sessions if _relies(one, old, new)
+                    ]
+            context.unsettled = True
+
+
+def token_id(digest: bytes) -> str:
+    """Return what operators call the token with this hash."""
+    return digest[:TOKEN_ID_BYTES].hex()
+
+
+def _relies(session: Session, old: Policy, new: Policy) -> bool:
+    """Whether a session may be using a right that it has no more."""
+    before, after = old.rights_of(session.identity), new.rights_of(session.identity)
+    for resource in session.opened.values():
+        lost = (before.on(resource.name) - after.on(resource.name)) & _LASTING
+        if lost and (
+            "read" in lost or not lost.isdisjoint(resource.machine.folkmoot_actions.values())
+        ):
+            return True
+    return False
+
+
+def _check_pattern(who: str) -> None:
+    if _PATTERN.fullmatch(who) is None:
+        raise BadCommand(
+            f"{who!r} names nobody: write client/NAME or node/NAME, with a * at the end for several"
+        )
+
+
+def _check_known(words: list[str], known: tuple[str, ...], what: str) -> None:
+    for word in words:
+        if word not in known:
+            raise BadCommand(f"there is no {what} {word!r}: there are {', '.join(known)}")
+
+
+def _check_count(entries: Sized, what: str) -> None:
+    if len(entries) > ENTRIES_MAX:
+        raise LimitExceeded(f"there may be {ENTRIES_MAX} {what}: remove some")

@@ -1,0 +1,417 @@
+"""Several commands that are all done, or none of them.
+
+Pure: no I/O, no clock, no randomness. Driven by `core/state/commands.py`.
+
+They are entries of their own, one behind the other, with a MARKER before them: the directory's
+`together(count)`. All are in one client's frame, so in one batch: no other entry or read comes
+between them. Each has its own answer.
+
+Each is TRIED first, at the marker: called until it says that it is not refused (`Context.accept`),
+before which it changes nothing. Only then are they done. Where several go to one resource, they are
+done in order on a DRAFT of it first (`Machine.draft`), so each sees what those before it do; a
+machine that makes no draft takes one. Fences are judged by the state before the marker.
+
+One that returns without having accepted has nothing to do: a condition did not hold, or a lock that
+it would not wait for is not free. That is a refusal, too. Then nothing is done: the one that was
+refused is answered with its error, the marker with its position, and all others with NotDone.
+
+A MACHINE THAT FAILS while it is tried costs its resource. One that fails when it was accepted costs
+all resources that have done their part, as nobody can take that back. A server that applies the
+entries again, and is told of these faults, comes to the same.
+
+THE USUAL commands take a short way (`_plain`). Servers may differ in which way they take, so both
+must come to the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from folkmoot.core.errors import (
+    BadCommand,
+    CommandError,
+    LimitExceeded,
+    NotDone,
+    ResourceBroken,
+    ResourceTypeError,
+    UsageError,
+)
+from folkmoot.core.protocol.client_frames import DIRECTORY, REQUIRE
+from folkmoot.core.state.answers import BadAnswer, carry, carry_error
+from folkmoot.core.state.fencing import check_fence
+from folkmoot.core.state.machine_faults import FailingName, KnownFault
+from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resource_directory import REFUSALS, deleted
+from folkmoot.core.state.resource_types import UnknownType
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.context import EntryContext
+    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.sessions import Session
+    from folkmoot.core.state.snapshot_freeze import Changes
+
+BESIDE = "was done together with"
+"""How the fault begins of a resource that only shared the entries of one that failed."""
+EVENTS_MAX = 100_000
+"""What all of them may tell who watches or waits: they cannot be cut short as a frame can."""
+PART = 100
+"""As how many events it counts that a command is tried: some look at a thousand keys for that."""
+
+
+@attrs.define
+class Answers:
+    """What became of a marker, and of each command behind it."""
+
+    values: list[object]
+    errors: dict[int, CommandError] = attrs.field(factory=dict)
+    """By position in `values`, in order."""
+    size_bytes: int = 0
+    """About how large the values are."""
+
+
+class _Accepted(BaseException):
+    """A command that is tried has come to its `accept`."""
+
+
+class _TrialContext:
+    """The context of a command that is tried. Before `accept` it may only look."""
+
+    def __init__(self, entry: EntryContext) -> None:
+        self.index = self.time = self.session = 0
+        self.client_name, self.lives = entry.client_name, entry.lives
+        self.is_overdue = entry.is_overdue
+        self.work = 0
+        """Counted only for what is refused: a server that knows of a fault tries less."""
+        self._entry = entry
+
+    def worked(self, count: int) -> None:
+        self.work += count
+
+    @property
+    def version(self) -> int:
+        return self._entry.version
+
+    @property
+    def epoch(self) -> int:
+        return self._entry.epoch
+
+    @property
+    def unix_offset(self) -> int:
+        return self._entry.unix_offset
+
+    def accept(self) -> None:
+        raise _Accepted
+
+    def __getattr__(self, name: str) -> Any:
+        raise UsageError(f"{name}() before accept()")
+
+
+class _DraftContext(_TrialContext):
+    """The context of a command that is done on a draft. Nothing that it says has any effect."""
+
+    is_accepted = False
+
+    def accept(self) -> None:
+        self.is_accepted = True
+
+    def __getattr__(self, name: str) -> Any:
+        return _ignore if self.is_accepted else super().__getattr__(name)
+
+
+def _ignore(*args: object, **options: object) -> None:
+    """Stand for all that a command tells its context."""
+
+
+@attrs.define
+class _Plan:
+    """What the commands that were tried so far will do, besides what the state says."""
+
+    session: Session
+    operations: Sequence[list[Any]]
+    tried: dict[str, Resource | None] = attrs.field(factory=dict)
+    """The resources by name, each with its draft once a second command has come for it."""
+    made: dict[str, Resource] = attrs.field(factory=dict)
+    """Those that will be new."""
+    opened: set[str] = attrs.field(factory=set)
+    """Those that the session will have open, and has not yet."""
+    codecs: dict[str, str] = attrs.field(factory=dict)
+    """The codec records that they will leave, by resource name."""
+    events: int = 0
+    """What they may tell watchers."""
+
+
+_Plain = tuple[Resource, Callable[..., object], str, list[Any]]
+"""A command's resource, the function of its machine, its name and its arguments."""
+
+
+def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | None:
+    """Look the commands up, if they are the usual: without a fence, with arguments that need no
+    check, and each to another resource that is open.
+    """
+    found: dict[Resource, _Plain] = {}
+    for operation in operations:
+        if len(operation) != 3 or type(operation[0]) is not int:
+            return None
+        reference, name, args = operation
+        resource = session.opened.get(reference)
+        if resource is None or resource in found:
+            return None
+        command = resource.commands.get(name)
+        if command is None or tuple(map(type, args)) not in command.plain:
+            return None
+        found[resource] = resource, command.function, name, args
+    return [*found.values()]
+
+
+class Together:
+    """Does several commands, or none."""
+
+    def __init__(
+        self,
+        context: EntryContext,
+        directory: Directory,
+        changes: Changes,
+        apply: Callable[[Session, list[Any]], tuple[object, int]],
+        fail: Callable[[list[Any], BaseException], CommandError],
+        miss: Callable[[UnknownType, list[Any]], Exception],
+    ) -> None:
+        """`apply` does one command, `fail` breaks the resource of one whose machine failed, and
+        `miss` says that this server stops at a type that it does not know.
+        """
+        self._context = context
+        self._directory = directory
+        self._changes = changes
+        self._apply = apply
+        self._fail = fail
+        self._miss = miss
+        self._trial = _TrialContext(context)
+
+    def do(self, session: Session, operations: Sequence[list[Any]], *, is_judged: bool) -> Answers:
+        """Do the commands behind a marker, whose entry the context is at.
+
+        `is_judged`: there are rules or quotas to keep to.
+        """
+        context, count, trial = self._context, len(operations), self._trial
+        context.count_work(PART * count)
+        trial.time, trial.session, trial.work = context.time, session.id, 0
+        plain = None if is_judged or context.known else _plain(session, operations)
+        refused = self._try_plain(plain) if plain else self._try_all(_Plan(session, operations))
+        if refused is None:
+            return self._apply_all(session, operations, plain)
+        position, error = refused
+        context.resource = self._directory.itself
+        context.count_work(0 if type(error) is ResourceBroken else trial.work)
+        errors = _not_done(position, range(count)) | {1 + position: error}
+        return Answers([position, *[None] * count], errors)
+
+    def _apply_all(
+        self, session: Session, operations: Sequence[list[Any]], plain: list[_Plain] | None
+    ) -> Answers:
+        """Do commands that have all been accepted."""
+        context, answers = self._context, Answers([None])
+        done: dict[Resource, str] = {}
+        for position, operation in enumerate(operations):
+            context.index += 1
+            reference, name, args = operation[0], operation[1], operation[2]
+            try:
+                resource = session.opened.get(reference) if type(reference) is int else None
+                if resource is None:
+                    value, size_bytes = self._apply(session, operation[:3])  # its fence has held
+                else:
+                    if resource.touched < self._changes.period:
+                        self._changes.touch_resource(resource)
+                    context.resource, size_bytes = resource, 0
+                    if plain is None:
+                        value = resource.call(context.for_machine(), name, args)
+                    else:
+                        value = plain[position][1](resource.machine, context.for_machine(), *args)
+                    if value is not context.index:  # the usual answer needs no look
+                        value, size_bytes = carry(value)
+            except BaseException as error:  # noqa: BLE001 - it was accepted, so it is a fault
+                rest = _not_done(position, range(position + 1, len(operations)))
+                answers.errors = {1 + position: self._fail(operation, error)} | rest
+                answers.values += [None] * len(answers.errors)
+                self._break(done, name, error)
+                break
+            answers.values.append(value)
+            answers.size_bytes += size_bytes
+            if reference != DIRECTORY:
+                done[context.resource] = name
+        return answers
+
+    def _try_plain(self, commands: list[_Plain]) -> tuple[int, CommandError] | None:
+        """Do what `_try_all` does, for commands that need no plan."""
+        context, trial, events = self._context, self._trial, 0
+        for position, (resource, function, name, args) in enumerate(commands):
+            context.resource, trial.index = resource, context.index + 1 + position
+            try:
+                events = _checked_events(events + resource.hooks.count_claims())
+                events = _checked_events(events + resource.hooks.events_of(name, args))
+                function(resource.machine, trial, *args)
+            except _Accepted:
+                continue
+            except BaseException as error:  # noqa: BLE001 - a refusal, or the resource's end
+                return position, self._refusal(resource, name, position, error)
+            return position, _nothing_to_do(resource, name)
+        return None
+
+    def _try_all(self, plan: _Plan) -> tuple[int, CommandError] | None:
+        """Try each command. Return the first that keeps all from being done, and why."""
+        context = self._context
+        for position, operation in enumerate(plan.operations):
+            resource = self._directory.itself
+            try:
+                self._directory.admit(context, operation, position)
+                resource = context.resource = self._resource_of(plan, position)
+                if not self._is_accepted(plan, resource, position):
+                    return position, _nothing_to_do(resource, operation[1])
+            except BaseException as error:
+                if isinstance(error, UnknownType) and resource.id == DIRECTORY:
+                    context.index += 1 + position
+                    raise self._miss(error, operation) from error
+                return position, self._refusal(resource, operation[1], position, error)
+        return None
+
+    def _refusal(
+        self, resource: Resource, name: str, position: int, error: BaseException
+    ) -> CommandError:
+        """Return the answer of a command that raised when it was tried."""
+        if isinstance(error, CommandError):
+            refusal = resource.refusal(error)
+            try:
+                carry_error(refusal)
+            except BadAnswer as bad:
+                error = bad
+            else:
+                return refusal
+        if resource.id not in self._directory.resources:
+            self._directory.add(resource)  # it was to be made, and is made broken
+        return self._context.quarantine(resource, _call(name, position), error)
+
+    def _is_accepted(self, plan: _Plan, resource: Resource, position: int) -> bool:
+        """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
+        context, operation = self._context, plan.operations[position]
+        name, args = operation[1], operation[2]
+        if context.known:
+            if any(type(one[1]) is FailingName for one in plan.operations):
+                return True  # all were, and one failed when it was done
+            context.heed(resource, _call(name, position))
+        if resource.name not in plan.tried:
+            plan.events = _checked_events(plan.events + resource.hooks.count_claims())
+        plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
+        if resource.name in plan.tried and resource.id != DIRECTORY:
+            return self._do_on_draft(plan, resource, position)
+        plan.tried[resource.name] = None
+        self._trial.index = context.index + 1 + position
+        try:
+            resource.call(self._trial, name, args)
+        except _Accepted:
+            return True
+        return False
+
+    def _do_on_draft(self, plan: _Plan, resource: Resource, position: int) -> bool:
+        """Do a command that is not the first for its resource; say whether it was accepted."""
+        draft, positions = plan.tried[resource.name], [position]
+        if draft is None:
+            commands = {
+                at: (name, args)
+                for at, (reference, name, args, *_) in enumerate(plan.operations)
+                if _refers_to(reference, resource)
+            }
+            machine = self._directory.types.new_machine(resource.type_name, resource.config)
+            if not resource.hooks.draft(machine, [*commands.values()]):
+                names = ", ".join(repr(name) for name, _ in [*commands.values()][:5])
+                raise BadCommand(
+                    f"{resource.describe()} cannot do {names} in one transaction: give it one "
+                    "of them"
+                )
+            draft = plan.tried[resource.name] = attrs.evolve(resource, machine=machine)
+            positions = [min(commands), position]
+        context = _DraftContext(self._context)
+        context.time, context.session = self._context.time, plan.session.id
+        for at in positions:
+            context.index, context.is_accepted = self._context.index + 1 + at, False
+            draft.call(context, *plan.operations[at][1:3])
+        self._trial.work += context.work
+        return context.is_accepted
+
+    def _resource_of(self, plan: _Plan, position: int) -> Resource:
+        """Find what a command is for; where it is to be made, one that nobody will see."""
+        context, directory, session = self._context, self._directory, plan.session
+        reference, name, _, *fence = plan.operations[position]
+        if type(reference) is int and not fence and reference in session.opened:
+            return session.opened[reference]
+        context.resource = directory.itself
+        if type(name) is FailingName:
+            return directory.itself  # it is not tried, and its type may be unknown here
+        if fence:
+            check_fence(context, directory, *fence[0])
+        if reference == DIRECTORY:
+            if name != REQUIRE and name not in REFUSALS:
+                raise BadCommand(f"{name!r} of the directory is not done together with others")
+            return directory.itself
+        if type(reference) is int:
+            found = directory.resources.get(reference)
+            if found is None:
+                raise deleted(reference)
+        else:
+            directory.check_claim(context, reference, plan.codecs)
+            found, _ = directory.resolve(*reference)
+            found = found or plan.made.get(reference[0])
+            if found is not None and found.type_name != reference[1]:
+                text = f"{found.name!r} is of type {found.type_name}, not {reference[1]}"
+                raise ResourceTypeError(text)
+        where = reference[0] if found is None else found.name
+        if where not in plan.opened and (found is None or found.id not in session.opened):
+            directory.check_open(found, session, beside=len(plan.opened))
+            plan.opened.add(where)
+        if found is None:
+            index = context.index + 1 + position
+            found = directory.make(context, *reference, number=index, beside=len(plan.made))
+            plan.made[where] = found
+        return found
+
+    def _break(self, done: dict[Resource, str], failed: str, error: BaseException) -> None:
+        """Break what has done its part beside a command that failed."""
+        context = self._context
+        for resource, name in done.items():
+            if resource.fault is None:
+                fault = context.known.get((context.index, resource.id))
+                cause = error if fault is None else KnownFault(fault)
+                what = f"{BESIDE} {str(failed)!r}, which failed"
+                context.quarantine(resource, repr(name), cause, what)
+
+
+def _checked_events(count: int) -> int:
+    """Return how many events all commands may tell watchers. Raises LimitExceeded for too many."""
+    if count > EVENTS_MAX:
+        raise LimitExceeded(
+            f"this transaction may be more than {EVENTS_MAX} events for those who watch or "
+            "wait: do less at once"
+        )
+    return count
+
+
+def _nothing_to_do(resource: Resource, name: str) -> NotDone:
+    what = f"{name!r} of {resource.describe()} has nothing to do"
+    return NotDone(f"{what}: a condition does not hold, or it is so already")
+
+
+def _refers_to(reference: int | list[Any], resource: Resource) -> bool:
+    if isinstance(reference, int):
+        return reference == resource.id
+    return reference[:2] == [resource.name, resource.type_name]
+
+
+def _call(name: str, position: int) -> str:
+    """Name a trial in a fault. All have the marker's index, so the position tells them apart."""
+    return f"{name!r} at position {position}"
+
+
+def _not_done(refused: int, positions: range) -> dict[int, CommandError]:
+    """Return the errors of commands beside one that was refused, as `Answers` has them."""
+    error = NotDone(f"not done, as the command at position {refused} beside it was refused")
+    return {1 + position: error for position in positions}

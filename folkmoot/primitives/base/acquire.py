@@ -1,0 +1,239 @@
+"""Waiting for a claim to be granted, and finding the claims of the calling code.
+
+A caller that stops waiting withdraws its claim at once. The withdrawal follows the claim in session
+order, and removes a waiter or releases a grant in one entry, so no grant is left without a holder:
+
+    1. acquire is sent            the claim waits
+    2. the holder releases        the claim is granted; the event is in flight
+    3. the task is cancelled      withdraw is sent, and will pass the lock on
+    4. the event arrives          the request table no longer has the claim, and drops it
+
+A timeout runs on log time and is decided in the log. The client gives up slightly later, because
+log time stops without a leader. A timeout of 0 skips the queue but still waits for the answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+from weakref import ref
+
+from folkmoot.core.client.deadline import GRACE_S
+from folkmoot.core.client.resource import NO_TIMEOUT, Call, ResourceHandle, Undo
+from folkmoot.core.errors import (
+    Deadlock,
+    FolkmootError,
+    GrantLost,
+    OperationTimeout,
+    OutcomeUnknown,
+    SessionEnded,
+    Unavailable,
+    UsageError,
+)
+from folkmoot.core.protocol.choice import CHOICE
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.claim_states import GRANTED, Input
+from folkmoot.core.session.requests import Ending
+from folkmoot.core.state.deadlock import NAMED_MAX
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.transport.backend import caller
+
+UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
+"""The errors of a command that has no answer."""
+
+
+class Acquisition:
+    """One caller's wait for a claim. The log has `grace_s` beyond the timeout to decide it."""
+
+    __slots__ = ("claim", "limit_s", "timeout_ms")
+
+    def __init__(self, claim: Claim, timeout: Duration | None, grace_s: float = GRACE_S) -> None:
+        self.claim = claim
+        self.timeout_ms: int | None = None
+        """The timeout for the cluster, rounded up so that no claim times out early."""
+        self.limit_s: float | None = None
+        """When the client gives up by itself."""
+        if timeout is not None:
+            timeout_s = seconds(timeout)
+            self.timeout_ms = -int(-timeout_s * 1000 // 1)
+            self.limit_s = (timeout_s or claim.client.config.connect_timeout_s) + grace_s
+
+    async def obtain(self, send: Callable[[int | None], Call[Any]]) -> None:
+        """Request the claim with `send(timeout_ms)` and wait for the grant, or withdraw it.
+
+        Raises the primitive's timeout, UsageError on re-entry, SessionEnded, ResourceDeleted, and
+        GrantLost after an eviction. With a timeout of 0, Unavailable means that no server answered.
+        """
+        client = self.claim.client
+        if client.leaving is not None:
+            await client.stay()
+        self.begin()
+        try:
+            self.sent(send(self.timeout_ms))
+            await self.finish()
+        except BaseException as error:
+            self.give_up()
+            if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
+                await client.decided()
+            raise
+
+    def begin(self) -> None:
+        """Open the claim. If anything fails afterwards, the caller must `give_up`."""
+        claim = self.claim
+        if claim.client.collector is not None:
+            claim.client.check_alone(f"acquiring {claim.title}")
+        may_reenter = claim.client.requested and claim.kind.is_exclusive
+        if may_reenter and self.timeout_ms != 0 and not CHOICE.get():
+            _check_reentry(claim)
+        claim.open()
+
+    def sent(self, call: Call[Any]) -> None:
+        """Record the opening command and start the timeout."""
+        self.claim.call = call
+        if self.limit_s is not None:
+            self.claim.client.expire_after(self, self.limit_s)
+
+    async def finish(self) -> None:
+        """Wait for the answer, then for the grant."""
+        claim = self.claim
+        assert claim.call is not None, f"{claim.title} was never requested"
+        try:
+            answer = await claim.call.wait(NO_TIMEOUT)
+        except UNANSWERED as error:
+            raise await self.why_not(error) from error
+        self.answered(answer)
+        await (claim.decided.wait() if claim.decided.done else until_granted([claim]))
+        claim.check()
+
+    def answered(self, answer: Any) -> None:
+        """Apply the answer. Raises the primitive's timeout if a timeout of 0 found it taken."""
+        claim = self.claim
+        claim.answer = answer
+        token = claim.kind.token(answer)
+        if token:
+            claim.grant(token)
+        elif self.timeout_ms == 0:
+            claim.apply(Input.END, Ending("timed out"))
+            raise claim.timeout_error(": it is not free")
+
+    async def why_not(self, error: FolkmootError) -> FolkmootError:
+        """Return the error to raise when the opening command has no answer."""
+        claim = self.claim
+        if claim.decided.done or not claim.is_open:  # ended with its session, or by a hand-over
+            await claim.decided.wait()
+        if isinstance(error, SessionEnded):
+            return error
+        where = claim.client.describe_connection()
+        if self.timeout_ms == 0:
+            return Unavailable(f"the cluster has not said whether {claim.title} is free: {where}")
+        return claim.timeout_error(f": the cluster has not answered: {where}")
+
+    def give_up(self) -> None:
+        """Stop waiting, and withdraw the claim."""
+        self.claim.apply(Input.GIVE_UP)
+        self.claim.decided.set_result(None)  # lets the client drop its timeout
+
+    @property
+    def done(self) -> bool:
+        """Whether the wait is over."""
+        return self.claim.decided.done
+
+    def run_out(self) -> None:
+        """End the wait for the answer or the grant: the caller's time is up."""
+        claim = self.claim
+        if claim.call is not None and not claim.call.done:
+            claim.call.run_out()
+        elif not claim.token:  # one of several that are acquired together may be granted
+            claim.decided.set_exception(claim.timeout_error())
+
+
+def reentry_error(title: str) -> UsageError:
+    """Return the error for a request from inside the block that holds the same thing."""
+    return UsageError(
+        f"{title} is not reentrant: this code already holds or awaits it, and would wait for "
+        "itself. Leave the outer block first"
+    )
+
+
+def _check_reentry(claim: Claim) -> None:
+    client = claim.client
+    earlier = client.requested.get(claim.requester, ())
+    for other in client.guarding.enclosing():
+        if not isinstance(other, Claim) or other.resource is not claim.resource:
+            continue
+        if other.state in GRANTED and not client.is_overdue():
+            raise reentry_error(claim.title)
+    for other in earlier:
+        assert isinstance(other, Claim), f"{other!r} is not a claim"
+        if not other.token and not client.is_overdue():  # a signal handler interrupted the wait
+            raise reentry_error(claim.title)
+        if other.owner is None and other.is_held:
+            client.warn(
+                f"waiting for {claim.title}, which this task or thread acquired earlier (token "
+                f"{other.token}). The wait ends only if another task or thread releases that grant"
+            )
+            return
+
+
+def held_by_client(resource: ResourceHandle) -> Claim | None:
+    """Return a claim that this client holds on the resource."""
+    claims = (one for one in resource.client.requests.of(resource) if isinstance(one, Claim))
+    return next((one for one in claims if one.state in GRANTED and one.loss() is None), None)
+
+
+def held_by_caller(resource: ResourceHandle) -> Claim | None:
+    """Return the oldest grant that the caller acquired, or whose block encloses it.
+
+    A block that the same pool thread entered for another request does not count.
+    """
+    client, me = resource.client, caller()
+    enclosing = client.enclosing_grants()
+    for one in (*client.requested.get((resource, ref(me)), ()), *enclosing):
+        if not isinstance(one, Claim) or one.resource is not resource:
+            continue
+        if one.state in GRANTED and (one.owner is not me or one in enclosing):
+            return one
+    return None
+
+
+async def until_granted(claims: Sequence[Claim]) -> None:
+    """Wait until all claims that a caller made together are granted.
+
+    If the caller holds other grants meanwhile, the cluster is told, and may report a Deadlock.
+    """
+    waiter, client = claims[0].decided, claims[0].client
+    waits = [one for one in claims if not one.token]
+    holds = [one for one in claims if one.token]
+    holds += [one for one in client.enclosing_grants() if isinstance(one, Claim)]
+    if len(waits) + len(holds) < 2 or CHOICE.get():  # `wait_any` needs only one of them
+        await waiter.wait()
+        return
+    number = next(client.numbers)
+    named = [
+        [[one.resource.resource_id, one.key] for one in some[-NAMED_MAX:]]
+        for some in (waits, holds)
+    ]
+    call = Undo(client.directory, Directory.blocked.__name__, (number, *named), None)
+    call.waiter = _Verdict(waiter)
+    call.issue()
+    try:
+        await waiter.wait()
+    finally:
+        client.directory.undo(Directory.unblocked, number)
+
+
+class _Verdict(Waiter[None]):
+    """Receives the result of deadlock detection, and fails the waiting task on a deadlock."""
+
+    __slots__ = ("_task",)
+
+    def __init__(self, task: Waiter[None]) -> None:
+        super().__init__()
+        self._task = task
+
+    def set_exception(self, error: BaseException) -> None:
+        """Forward a Deadlock."""
+        if isinstance(error, Deadlock):
+            self._task.set_exception(error)

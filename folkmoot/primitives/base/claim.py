@@ -1,0 +1,383 @@
+"""A claim in the client: a request for a lock, permits, a leadership, a job or a cursor.
+
+`Claim` applies the table in `core/session/claim_states.py`. Only the event loop changes its state.
+Other threads read `status`, which is replaced as a whole. `_acquire.py` waits for the grant,
+`_guarded_grant.py` is what users hold, and `_grant_queue.py` is the replicated half.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from weakref import ref
+
+import anyio
+import attrs
+
+from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.client.unreported import acquirer
+from folkmoot.core.errors import (
+    BadCommand,
+    CommandError,
+    GrantLost,
+    NotHeld,
+    OperationTimeout,
+    OutcomeUnknown,
+    SessionClosed,
+    SessionEnded,
+    SessionExpired,
+    Unavailable,
+)
+from folkmoot.core.protocol.choice import next_request
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.claim_states import (
+    FINAL,
+    GRANTED,
+    IGNORED,
+    TRANSITIONS,
+    Effect,
+    Input,
+    State,
+)
+from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request
+from folkmoot.core.types import ConnectionState
+from folkmoot.transport.backend import caller
+
+
+@attrs.frozen
+class ClaimKind:
+    """The commands and errors of one primitive's claims."""
+
+    name: str
+    """As in "the lock 'nightly' was lost"."""
+    lost: type[GrantLost]
+    timeout: type[OperationTimeout]
+    token: Callable[[Any], int]
+    """Reads the token, or 0, from the answer to the opening command."""
+    withdraw: Callable[..., bool]
+    """The command that ends a claim, waiting or held, as if it had never been used."""
+    release: Callable[..., None] | None
+    """The command that releases a grant. None means `withdraw`."""
+    is_exclusive: bool = True
+    """Whether a holder that requested another grant would wait for itself."""
+    outlives_its_client: bool = False
+    """Whether it can be handed over to another client."""
+    withdraws_on_close: bool = False
+    """Whether the machine would count the end of the session as a failure of the holder."""
+
+
+@attrs.frozen
+class Outcome:
+    """An alternative to the ordinary release: a command, and its arguments after the token."""
+
+    operation: Callable[..., None] | None
+    args: tuple[object, ...] = ()
+
+
+UNUSED = Outcome(None)
+"""Withdraw the claim."""
+
+
+class Claim(Request):
+    """One claim of this client.
+
+    - `token` is 0 until it is granted, and never changes afterwards.
+    - Once opened, it is in the request table until its state is final.
+    """
+
+    resource: ResourceHandle
+    key: int
+    call: Call[Any] | None
+
+    def __init__(
+        self, resource: ResourceHandle, kind: ClaimKind, *, part: int = 1, cursor: str = ""
+    ) -> None:
+        client = self.client = resource.client
+        self.resource = resource
+        self.kind = kind
+        self.key = next_request(client.numbers, client.requests.keys_of(resource))
+        self.part = part
+        """The number of permits, or 1."""
+        self.cursor = cursor
+        who = caller()
+        self._acquirer = acquirer(who)
+        self.is_loss_reported = False
+        self.requester = (resource, ref(who))
+        """Its key in `Client.requested`."""
+        self.status: tuple[State, Ending | None] = (State.WAITING, None)
+        self.decided: Waiter[None] = Waiter()
+        """Completes when it is granted, or never will be."""
+        self.token = 0
+        self.fence = (0, 0)
+        self.answer: Any = None
+        """The answer to the opening command."""
+        self.note: Any = None
+        """The data that came with a grant event."""
+        self.owner: object = None
+        """The task or thread that entered its block, while that is open."""
+        self.on_lost: Callable[[], None] | None = None
+        """Tells the block to stop. Called in the event loop; must not block or raise."""
+        self.release_call: Call[Any] | None = None
+        self._session_id = 0
+        self._left: Waiter[None] | None = None
+
+    # Safe from any thread
+
+    @property
+    def state(self) -> State:
+        """The state, as last updated by the event loop."""
+        return self.status[0]
+
+    @property
+    def ending(self) -> Ending | None:
+        """The recorded cause of its loss. `loss()` also consults the clock."""
+        return self.status[1]
+
+    @property
+    def is_granted(self) -> bool:
+        """Whether it was granted and has not ended."""
+        return self.is_open and self.token > 0
+
+    @property
+    def is_held(self) -> bool:
+        """Whether `check` would pass."""
+        return self.loss() is None and self.status[0] is State.HELD
+
+    @property
+    def title(self) -> str:
+        """Its name in messages."""
+        cursor = f"{self.cursor!r} of " if self.cursor else ""
+        return f"the {self.kind.name} {cursor}{self.resource.name!r}"
+
+    def loss(self) -> Ending | None:
+        """Return why it was lost, even if the event loop has not noticed yet."""
+        state, ending = self.status
+        is_late = ending is None and state in GRANTED and self.client.has_expired(self._session_id)
+        ending = self.status[1] or (Ending(EXPIRED) if is_late else None)
+        if ending is not None:
+            self.is_loss_reported = True
+        return ending
+
+    def check(self) -> None:
+        """Raise unless it is held."""
+        is_late = self.status[0] in GRANTED and self.client.has_expired(self._session_id)
+        if is_late or self.status[0] is not State.HELD:  # read again: the loop may have run
+            ending = self.loss()
+            raise NotHeld(f"{self.title} was released") if ending is None else self.error(ending)
+
+    def error(self, ending: Ending) -> GrantLost:
+        """Return the error that reports a loss."""
+        where = f" at index {ending.index}" if ending.index else ""
+        text = f"{self.title} with token {self.token} was lost{where}: {ending.cause}"
+        if ending.cause == EXPIRED:
+            text += f" (cluster.explain({self.resource.name!r}) tells why)"
+        return self.kind.lost(text, cause=ending.cause, index=ending.index)
+
+    def timeout_error(self, why: str = "") -> OperationTimeout:
+        """Return the error that reports a timeout."""
+        if not why and self.client.state is not ConnectionState.CONNECTED:
+            why = f"; the cluster is out of reach: {self.client.describe_connection()}"
+        text = f"{self.title} was not granted in time, and the request was withdrawn{why}"
+        return self.kind.timeout(text)
+
+    def enter(self, owner: object) -> None:
+        """Begin its block. A thread must `check` afterwards, as a revocation may have raced."""
+        self.owner = owner
+
+    # In the event loop
+
+    def open(self) -> None:
+        """Register it with the client. The caller then sets `call`."""
+        client = self.client
+        client.requests.add(self)
+        if client.unreported:
+            client.unreported.acquired_again(self._acquirer, self.title)
+        client.requested.add(self.requester, self)
+        if client.telemetry is not None:
+            client.telemetry.claimed(self)
+
+    def apply(
+        self, happened: Input, cause: Ending | None = None, outcome: Outcome | None = None
+    ) -> None:
+        """Change the state by the table, and perform the effects."""
+        before, ending = self.status
+        if happened in IGNORED[before]:
+            return
+        state, effects = TRANSITIONS[before][happened]
+        if cause is not None and (Effect.CORRECT if ending else Effect.STOP) in effects:
+            ending = cause
+        self.status = state, ending  # first: threads must see it before the grant can pass on
+        for effect in effects:
+            if effect is Effect.RELEASE:
+                self._send_release(outcome)
+            elif effect is Effect.WITHDRAW:
+                self.client.requests.cancel(self)
+            elif effect is Effect.STOP and ending is not None:
+                self._stop_block()
+        if state in FINAL:
+            if before not in FINAL:
+                self._unregister()
+        elif state is State.REVOKED and self.owner is None:
+            self.apply(Input.GIVE_UP)  # there is no block to wait for
+
+    def grant(self, token: int) -> None:
+        """Accept the grant that an answer or event reports, unless it was withdrawn since."""
+        if self.status[0] is State.WAITING:
+            assert self.call is not None, f"{self.title} was granted but never requested"
+            self.token, self._session_id = token, self.call.session_id
+            self.fence = (self.resource.resource_id, token)
+            self.apply(Input.GRANT)
+            if self.client.telemetry is not None:
+                self.client.telemetry.granted(self)
+            self.decided.set_result(None)
+
+    def revoke(self, cause: Ending) -> None:
+        """Tell its block to stop, and release it once that has ended."""
+        self.apply(Input.REVOKE, cause)
+
+    async def release(self, outcome: Outcome | None = None) -> None:
+        """Release it, and wait for the answer or the end of the session. Shielded."""
+        if self.client.collector is not None:
+            self.client.check_alone(f"releasing {self.title} this way")
+        if self.status[0] in GRANTED:
+            self.apply(Input.RELEASE, None, outcome)
+            await self._settle()
+
+    def release_nowait(self) -> None:
+        """Release it without waiting for the answer."""
+        self.apply(Input.RELEASE)
+        self.apply(Input.SETTLE)
+
+    async def leave(self, outcome: Outcome | None = None) -> None:
+        """End its block and release it, unless it is kept for a hand-over. Idempotent."""
+        client = self.client
+        if self.status[1] is None and (ending := self.loss()) is not None:
+            self.apply(Input.END_SESSION, ending)
+        client.guarding.discard(self.owner, self)
+        client.stopped_blocks.discard(self)
+        self.owner = self.on_lost = None
+        if self._left is not None:
+            self._left.set_result(None)
+        if self.status[0] in GRANTED:
+            self.apply(Input.LEAVE, None, outcome)
+            if self.status[0] is State.RELEASING:
+                await self._settle()
+
+    async def wait_left(self) -> None:
+        """Wait until its block has ended. For one task at a time."""
+        if self.owner is not None:
+            self._left = Waiter()
+            await self._left.wait()
+
+    def release_command(
+        self, outcome: Outcome | None = None
+    ) -> tuple[Callable[..., object], tuple[object, ...]]:
+        """Return the command that releases it, and its arguments."""
+        operation, args = (outcome.operation, outcome.args) if outcome else (self.kind.release, ())
+        if operation is None:
+            return self.kind.withdraw, (self.cursor, self.key) if self.cursor else (self.key,)
+        return operation, (self.token, *args)
+
+    # Called by the request table
+
+    def undo(self) -> None:
+        """Withdraw it, whether it still waits or was granted meanwhile."""
+        self._send_release(UNUSED)
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Apply an event of its grant queue."""
+        if kind == "grant":
+            self.note = payload[2]
+            self.grant(payload[1])
+        elif kind == "timed_out":
+            self.apply(Input.END, Ending("timed out", index))
+            self.decided.set_exception(self.timeout_error())
+        elif kind == "ended":
+            ending = Ending(payload[2], index)
+            self.apply(Input.END, ending)
+            self.decided.set_exception(self.error(ending))
+        elif kind == "revoked":
+            if self.call is not None and self.call.answered and self.call.error is None:
+                self.grant(self.kind.token(self.call.value))  # its task may not have run yet
+            self.revoke(Ending(payload[2], index))
+
+    def on_end(self, ending: Ending) -> None:
+        """Fail the waiter, or tell the holder."""
+        is_bare = self.state is State.HELD and self.owner is None and not self.cursor
+        if ending.cause == EXPIRED and is_bare and not self.is_loss_reported:
+            self.client.unreported.add(self._acquirer, self)
+        if ending.cause in (EXPIRED, CLOSED):
+            self.apply(Input.END_SESSION, ending)
+            kind = SessionExpired if ending.cause == EXPIRED else SessionClosed
+            text = f"{self.title} was not granted before the session ended: {ending.detail}"
+            self.decided.set_exception(kind(text))
+        else:
+            self.apply(Input.END, ending)
+            self.decided.set_exception(ending.error(self.title))
+
+    def on_closing(self) -> None:
+        """End it now: the cluster passes the grant on before it confirms the close."""
+        if self.kind.withdraws_on_close and self.state is not State.RELEASING:
+            self.client.requests.cancel(self)
+        self.on_end(Ending(CLOSED, 0, "closed by the client"))
+
+    def _send_release(self, outcome: Outcome | None = None) -> None:
+        operation, args = self.release_command(outcome)
+        self.release_call = self.resource.undo(operation, *args)
+
+    async def _settle(self) -> None:
+        assert self.release_call is not None, f"no release of {self.title} was sent"
+        try:
+            with anyio.CancelScope(shield=True):
+                await self.release_call.waiter.wait()
+        except BadCommand as error:  # its arguments were invalid, so it is still held
+            self.apply(Input.GIVE_UP, Ending(error.code))
+        except CommandError as error:  # an event with a more precise cause arrives first
+            self.apply(Input.END, Ending(error.code))
+        except (SessionEnded, OutcomeUnknown, Unavailable):
+            pass  # the end of the session releases it
+        finally:
+            self.apply(Input.SETTLE)
+
+    def _stop_block(self) -> None:
+        if self.owner is not None:
+            self.client.stopped_blocks.add(self)
+        if self.on_lost is not None:
+            self.on_lost()
+
+    def _unregister(self) -> None:
+        client = self.client
+        client.requests.remove(self)
+        client.requested.discard(self.requester, self)
+        if client.telemetry is not None:
+            client.telemetry.ended(self)
+
+
+class TransactionRelease(Call[Any]):
+    """The release of a grant within a transaction, which may be refused as a whole."""
+
+    __slots__ = ("_claim",)
+
+    def __init__(self, claim: Claim) -> None:
+        operation, args = claim.release_command()
+        super().__init__(claim.resource, operation.__name__, args, None)
+        self._claim = claim
+
+    async def run(self) -> None:
+        """Send it and wait for the answer. The claim's block continues."""
+        claim = self._claim
+        claim.check()
+        claim.apply(Input.RETURN)
+        try:
+            claim.client.issue(self)
+            await self.wait()
+        except BaseException:
+            if self.error is None:  # otherwise `finished` has reported the refusal
+                happened = Input.RETURN_UNKNOWN if self.sequence else Input.RETURN_REFUSED
+                claim.apply(happened, Ending("released"))
+            raise
+
+    def finished(self) -> None:
+        """Update the claim before any task runs."""
+        self._claim.apply(Input.RETURN_APPLIED if self.error is None else Input.RETURN_REFUSED)
+        super().finished()

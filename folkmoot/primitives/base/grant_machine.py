@@ -1,0 +1,451 @@
+"""Base of each machine of which sessions hold a part until they give it back: a lock, permits.
+
+Pure: no I/O, no clock, no randomness. `_held.py` is the base of the proxies.
+
+A claim ends by release, by withdrawal, by an operator's force, or with its session. In that same
+entry the next in the queue are granted what is free then, so a hand-off is one entry. (Of a session
+with thousands of resources open, the machine hears some batches later.) Tokens strictly increase.
+
+    commands   release(token)     withdraw(request)     extend(token, ttl_ms)     (un)subscribe
+               folkmoot_add_ttl(token, ttl_ms)
+               A subclass adds what claims a part, and what takes it from its holder.
+    events     to a claim's owner: see `_grant_queue.py`; to subscribers:
+               granted [PARTY, ...]
+               freed [[token, ...], cause]  "released", "expired" (with the session), "evicted",
+                                            or "handed over" (to another session)
+               PARTY: [token (0: waits), session, client's name, since (log time), part, label]
+
+A claim with a TTL may hold for so long: then its owner is asked to end its work, and gives the part
+back when that is done. So nobody else has it before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Annotated, Any, TypedDict
+
+from folkmoot.core.errors import LimitExceeded, NotHeld
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
+from folkmoot.core.state.signature import DURATION_MAX_MS, Between, Size
+from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQueue
+from folkmoot.primitives.watching.subscription_table import WatchedMachine
+
+PARTIES_LISTED_MAX = 1000
+"""`describe` lists so many who hold, and who wait, and says how many there are."""
+GRANTED_MAX = 1000
+"""Claims that are granted in one entry; the next entry goes on."""
+_NEXT = "next"
+
+Label = Annotated[str, Size(256)]
+"""What a claim says of itself, for operators."""
+TimeToLive = Annotated[int, Between(1, DURATION_MAX_MS)]
+Party = tuple[int, int, str, int, int, str]
+"""Who holds or waits: see above."""
+
+
+class HeldState(TypedDict):
+    """The answer of `describe`. Times are log time in ms."""
+
+    time: int
+    size: int
+    """The most that can be held: the sum of all parts."""
+    held: int
+    holding: int
+    """How many hold."""
+    holders: list[Party]
+    waiting: int
+    waiters: list[Party]
+
+
+class HeldMachine(WatchedMachine):
+    """Base class of machines that grant units of a fixed capacity in FIFO order.
+
+    - The first waiter wants more than is free, or a deadline to continue granting is due.
+
+    Args:
+        config: The resource's configuration.
+        size: The total capacity.
+    """
+
+    action = "lock"
+    kinds_taken = frozenset({"grant", "timed_out", "ended", "revoked"})
+
+    def __init__(self, config: Mapping[str, Any], size: int = 1) -> None:
+        super().__init__(config)
+        self._grants = self.queue(size)
+
+    def queue(self, size: int) -> GrantQueue:
+        """Return a new queue of claims.
+
+        Args:
+            size: The total capacity.
+        """
+        return GrantQueue(size=size)
+
+    # For subclasses
+
+    def claim(
+        self,
+        context: Context,
+        request: int,
+        timeout_ms: int | None,
+        part: int = 1,
+        ttl_ms: int = 0,
+        label: str = "",
+    ) -> int:
+        """Grant units to the calling session, or queue its request.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+            timeout_ms: The longest wait. `None` means no limit; 0 does not queue.
+            part: Number of units.
+            ttl_ms: The grant's TTL, or 0 for none.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The fencing token, or 0 if nothing was granted yet.
+        """
+        value = label.encode()
+        if self._grants.inherited:
+            claim = self._grants.adopt(context, request, part, value, ttl_ms)
+            if claim is not None:
+                return claim.token
+        how: Any = {"part": part, "value": value, "ttl_ms": ttl_ms}
+        claim = self._grants.claim(context, request, timeout_ms, **how)
+        is_denied = self._grants.inherited and not (claim and claim.token)  # and not refused
+        if is_denied and context.lives(context.session, request):  # else another of several came
+            self._give_up_inherited(context)
+            if claim is not None:
+                return 0  # an event has said so, if it is granted by now
+            with suppress(LimitExceeded):  # waiters have taken the room, which cannot be undone
+                claim = self._grants.claim(context, request, timeout_ms, **how)
+        if claim is None or not claim.token:
+            return 0
+        self.granted(context, [claim])
+        return claim.token
+
+    def _give_up_inherited(self, context: Context) -> None:
+        """Give back what the calling session has taken over in other parts than it asks for now:
+        else it would wait for itself.
+        """
+        for claim in self._grants.inherited_by(context.session):
+            context.accept()
+            context.worked(5)
+            self._end(context, claim)
+
+    def eject(self, context: Context, claim: Claim, cause: str) -> None:
+        """Forcibly end a claim and notify its owner.
+
+        Args:
+            context: The context of the current log entry.
+            claim: The holder or waiter to remove.
+            cause: The reason to report, such as `"evicted"`.
+        """
+        self._grants.eject(context, claim, cause)
+        if claim.token:
+            self.freed(context, [claim], cause)
+        self.grant_next(context)
+
+    def grant_next(self, context: Context) -> None:
+        """Grant free capacity to waiters in order.
+
+        Args:
+            context: The context of the current log entry.
+        """
+        granted: list[Claim] = []
+        while (claim := self._grants.grant_next(context)) is not None:
+            granted.append(claim)
+            if len(granted) >= GRANTED_MAX:
+                context.set_deadline(_NEXT, context.time)
+                break
+        if granted:
+            self.granted(context, granted)
+
+    def granted(self, context: Context, claims: Sequence[Claim]) -> None:
+        """Notify watchers of new holders.
+
+        Args:
+            context: The context of the current log entry.
+            claims: The affected claims.
+        """
+        if self._subscriptions:
+            self.tell(context, "granted", [party(context, claim) for claim in claims])
+
+    def freed(self, context: Context, claims: Sequence[Claim], cause: str) -> None:
+        """Notify watchers of ended grants. Called before the capacity is granted again.
+
+        Args:
+            context: The context of the current log entry.
+            claims: The affected claims.
+            cause: The reason to report, such as `"evicted"`.
+        """
+        if self._subscriptions:
+            self.tell(context, "freed", [[claim.token for claim in claims], cause])
+
+    def parties(self, context: QueryContext) -> HeldState:
+        """Return the holders and waiters as plain data.
+
+        Args:
+            context: The context of the current log entry.
+        """
+        grants = self._grants
+        return {
+            "time": context.time,
+            "size": grants.size,
+            "held": grants.held,
+            "holding": len(grants.holders),
+            "holders": [
+                party(context, claim)
+                for claim in islice(grants.holders.values(), PARTIES_LISTED_MAX)
+            ],
+            "waiting": grants.queued,
+            "waiters": [
+                party(context, claim) for claim in islice(grants.queue(), PARTIES_LISTED_MAX)
+            ],
+        }
+
+    # What all have
+
+    @command
+    @frees
+    def withdraw(self, context: Context, request: int) -> bool:
+        """End one of the calling session's claims, whether waiting or holding.
+
+        Args:
+            context: The context of the current log entry.
+            request: The request number that the client chose.
+
+        Returns:
+            Whether the claim existed.
+        """
+        claim = self._grants.find(context.session, request)
+        if claim is not None:
+            context.accept()
+            self._end(context, claim)
+        return claim is not None
+
+    @command
+    @frees
+    def release(self, context: Context, token: int) -> None:
+        """Release a grant and serve the next waiters in the same entry.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
+        claim = self._held(context, token)
+        context.accept()
+        self._end(context, claim)
+
+    @command
+    @frees
+    def extend(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
+        """Replace a grant's TTL. When it expires, the holder is asked to release.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            ttl_ms: The new TTL, counted from now.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
+        claim = self.__extendable(context, token)
+        context.accept()
+        self._grants.extend(context, claim, ttl_ms)
+
+    @command
+    @frees
+    def folkmoot_add_ttl(self, context: Context, token: int, ttl_ms: TimeToLive) -> None:
+        """Add to a grant's TTL, if it has one. The prefix avoids the names of subclasses.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            ttl_ms: The time to add.
+
+        Raises:
+            NotHeld: The session holds no grant with this token.
+        """
+        claim = self.__extendable(context, token)
+        context.accept()
+        self._grants.add_ttl(context, claim, ttl_ms)
+
+    def __extendable(self, context: Context, token: int) -> Claim:
+        claim = self._held(context, token)
+        if claim.until is not None:
+            raise NotHeld(f"the holder of token {token} was asked to give it back")
+        return claim
+
+    def on_deadline(self, context: Context, key: str) -> None:
+        """End a claim whose timeout ran out, ask a holder to go, or go on granting."""
+        if key.startswith(HEIR):
+            claim = self._grants.holders[int(key.removeprefix(HEIR))]
+            self._grants.remove(context, claim)
+            context.note("unclaimed", claim.session, claim.token)
+            self.freed(context, [claim], "expired")
+        elif key != _NEXT:
+            self._grants.on_deadline(context, key)
+        self.grant_next(context)
+
+    def keeps_open(self, context: Context, session: int) -> bool:
+        """Say whether something was handed over to the session: no proxy knows of that yet."""
+        return self._grants.has_inherited(session)
+
+    def session_offered(self, context: Context, session: int) -> None:
+        """Keep what the session holds for as long as it lives."""
+        self._grants.offer(context, session)
+
+    def hand_over(self, context: Context, session: int, heir: int, until: int) -> None:
+        """Give to another session what one holds; what it was asked to give back, to the next."""
+        own = self._grants.of_session(session)
+        held = [one for one in own if one.token]
+        mine = [one for one in held if one.until in (None, INHERITED)]
+        context.worked(10 * len(held) + (len(own) - len(held)) // 4)
+        for claims in _by_thousands(mine):
+            self.freed(context, claims, "handed over")
+            for claim in claims:
+                self._grants.hand_over(context, claim, heir, until)
+        given = self._grants.give_inherited(context, heir) if mine else []
+        tokens = {claim.token for claim in given}
+        for claims in _by_thousands([*given, *(one for one in mine if one.token not in tokens)]):
+            self.granted(context, claims)
+        for claim in held:
+            if claim.session == session:
+                self._end(context, claim)
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """Drop the session's claims, and grant what they held to the next."""
+        super().session_ended(context, session)
+        lost = self._grants.drop_session(context, session)
+        if lost:
+            self.freed(context, lost, "expired")
+        self.grant_next(context)
+
+    @property
+    def stored_bytes(self) -> int:
+        """What the claims take that wait, and the value of a single holder."""
+        holders = self._grants.holders.values() if len(self._grants.holders) == 1 else ()
+        return self._grants.waiting.size_bytes + sum(len(one.value) for one in holders)
+
+    def holds_grant(self, token: int) -> bool:
+        """Say whether something is held under this token."""
+        return token in self._grants.holders
+
+    def count_claims(self) -> int:
+        """Return how many wait or hold."""
+        return self._grants.queued + len(self._grants.holders)
+
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the claims with which a session holds, and those with which it waits."""
+        claims = self._grants.of_session(session)
+        held = sum(one.token > 0 for one in claims)
+        return {"holds": held, "waits": len(claims) - held}
+
+    def has_claim(self, session: int, request: int) -> bool:
+        """Say whether a request waits, or holds a part."""
+        return self._grants.find(session, request) is not None
+
+    def is_before(self, session: int, request: int, waiting: Sequence[tuple[int, int]]) -> bool:
+        """Say whether a claim holds a part, or waits before one of these that wait."""
+        return self._grants.is_before((session, request), waiting)
+
+    def held_up(
+        self, waiting: Sequence[tuple[int, int]], others: Sequence[tuple[int, int]]
+    ) -> Collection[tuple[int, int]]:
+        """Return which requests wait in vain while others stay."""
+        return self._grants.held_up(waiting, others)
+
+    @property
+    def stays_until(self) -> int:
+        """Up to the last fencing token."""
+        return self._grants.tokens.last
+
+    def is_empty(self) -> bool:
+        """Say whether nobody holds or waits."""
+        return not any(self._grants)
+
+    def state(self) -> Any:
+        """Return who holds, who waits, and the last numbers."""
+        return self._grants.snapshot()
+
+    def load(self, data: Any) -> None:
+        """Take what `state` gave. The deadlines are the multiplexer's to restore."""
+        self._grants.restore(data)
+
+    def _held(self, context: Context, token: int) -> Claim:
+        """Return what the calling session holds under a token. Raises NotHeld."""
+        claim = self._grants.holders.get(token)
+        if claim is None or claim.session != context.session or claim.until == INHERITED:
+            raise NotHeld(f"session {context.session} holds nothing under token {token}")
+        return claim
+
+    def _end(self, context: Context, claim: Claim) -> None:
+        self._grants.release(context, claim)
+        if claim.token:
+            self.freed(context, [claim], "released")
+        self.grant_next(context)
+
+
+class SharedMachine(HeldMachine):
+    """A `HeldMachine` that allows several holders at once."""
+
+    @command
+    @frees
+    @operates
+    def evict(self, context: Context, token: int) -> bool:
+        """Forcibly end a grant.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+
+        Returns:
+            Whether the grant existed.
+        """
+        claim = self._grants.holders.get(token)
+        if claim is not None:
+            context.accept()
+            self.eject(context, claim, "evicted")
+        return claim is not None
+
+    @query
+    def describe(self, context: QueryContext) -> HeldState:
+        """Return the holders and waiters as plain data.
+
+        Args:
+            context: The context of the current log entry.
+        """
+        return self.parties(context)
+
+    def reduce(self, context: Context, token: int, part: int) -> None:
+        """Shrink a grant and offer the freed units to waiters.
+
+        Args:
+            context: The context of the current log entry.
+            token: The grant's fencing token.
+            part: Number of units to keep.
+        """
+        claim = self._held(context, token)
+        if part < claim.part:
+            context.accept()
+            self._grants.reduce(claim, part)
+            self.grant_next(context)
+
+
+def party(context: QueryContext, claim: Claim) -> Party:
+    """Return a claim as subscribers and operators see it."""
+    name = context.client_name(claim.session)
+    return claim.token, claim.session, name, claim.since, claim.part, claim.value.decode()
+
+
+def _by_thousands(claims: Sequence[Claim]) -> Iterator[Sequence[Claim]]:
+    """Go through claims, as many at a time as one event may be about."""
+    for start in range(0, len(claims), GRANTED_MAX):
+        yield claims[start : start + GRANTED_MAX]

@@ -1,0 +1,318 @@
+"""Base of each proxy of something of which clients hold a part: a lock, permits of a semaphore.
+
+GUARDED CODE. The body of `async with` is cancelled before the cluster can grant its part to another
+session; then LockLost, or what the primitive has for it, is raised. So it either held throughout or
+raises (see `_guarded_grant.py`).
+
+The machine behind it is in `_held_machine.py`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from types import FrameType, TracebackType
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack
+
+import attrs
+
+from folkmoot.core.client.blocks import Statements
+from folkmoot.core.diagnostics.usage_hints import left_elsewhere
+from folkmoot.core.errors import GrantLost, NotHeld, OperationTimeout, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base import grant_machine as _held_machine
+from folkmoot.primitives.base.acquire import (
+    Acquisition,
+    held_by_caller,
+)
+from folkmoot.primitives.base.claim import Claim, ClaimKind
+from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, SharedMachine
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.base.options import ReadOptions, time_to_live
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@attrs.frozen
+class Party:
+    """A holder or waiter."""
+
+    session: int
+    client: str
+    """The name of the session's client."""
+    since: float
+    """Log time at which it began holding or waiting, in seconds."""
+    token: int = 0
+    """The holder's fencing token, or 0 for a waiter."""
+    part: int = 1
+    """The number of units held or requested."""
+    label: str = ""
+    """The label passed with the request."""
+
+    @classmethod
+    def of(cls, fields: _held_machine.Party) -> Party:
+        """Return what the cluster says of one."""
+        token, session, client, since, part, label = fields
+        return cls(session, client, since / 1000, token, part, label)
+
+
+def claim_options(ttl: Duration | None, label: str) -> tuple[int | str, ...]:
+    """Return the last arguments of a command that claims, as far as they are needed."""
+    if label:
+        return time_to_live(ttl), label
+    return () if ttl is None else (time_to_live(ttl),)
+
+
+@attrs.frozen
+class Taken:
+    """One or more requests were granted."""
+
+    holders: tuple[Party, ...]
+    revision: int
+
+
+@attrs.frozen
+class Freed:
+    """One or more grants ended."""
+
+    tokens: tuple[int, ...]
+    cause: Literal["released", "expired", "evicted", "handed over"]
+    """`"released"` by the holder, `"expired"` with its session, `"evicted"` by an operator, or
+    `"handed over"` to another process. A hand-over is followed by `Taken`.
+    """
+    revision: int
+
+
+@attrs.frozen
+class HeldDescription:
+    """The holders and waiters of a semaphore or read-write lock."""
+
+    size: int
+    """The total capacity."""
+    held: int
+    holding: int
+    """Total number of holders."""
+    holders: tuple[Party, ...]
+    """The first holders. Long lists are truncated."""
+    waiting: int
+    """Total number of waiters."""
+    waiters: tuple[Party, ...]
+    """The first waiters, in queue order. Long queues are truncated."""
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+    @classmethod
+    def of(cls, found: HeldState) -> HeldDescription:
+        """Return what the cluster says."""
+        return cls(
+            size=found["size"],
+            held=found["held"],
+            holding=found["holding"],
+            holders=tuple(map(Party.of, found["holders"])),
+            waiting=found["waiting"],
+            waiters=tuple(map(Party.of, found["waiters"])),
+            time=found["time"] / 1000,
+        )
+
+
+HeldChange = Taken | Freed | Resync[HeldDescription]
+
+
+def held_words(
+    name: str,
+    lost: type[GrantLost] = GrantLost,
+    timeout: type[OperationTimeout] = OperationTimeout,
+    token: Callable[[Any], int] = int,
+    *,
+    is_exclusive: bool = True,
+) -> ClaimKind:
+    """Describe the grants of a `HeldMachine` for its proxy.
+
+    Args:
+        name: The noun used in error messages, such as `"lock"`.
+        lost: The error to raise when a grant is lost.
+        timeout: The error to raise when a wait times out.
+        token: Extracts the fencing token from the acquiring command's result.
+        is_exclusive: Reject a request from a task that already holds or awaits a grant.
+
+    Returns:
+        The value for the proxy's `_words` class attribute.
+    """
+    ends = HeldMachine.withdraw, HeldMachine.release
+    words = ClaimKind(name, lost, timeout, token, *ends, is_exclusive=is_exclusive)
+    return attrs.evolve(words, outlives_its_client=True)
+
+
+class Held(Proxy):
+    """Base class of proxies for a `HeldMachine`."""
+
+    _words: ClassVar[ClaimKind]
+
+    async def release(self, grant: Grant | None = None) -> None:
+        """Release a grant, like `grant.release()`.
+
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+
+        Raises:
+            NotHeld: The grant was lost, or the calling task holds none.
+            UsageError: The grant belongs to another resource.
+        """
+        await self._grant(grant).release()
+
+    async def extend(
+        self,
+        grant: Grant | None,
+        ttl: Duration,
+        *,
+        add: bool = False,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Replace a grant's TTL, or add to it.
+
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            ttl: Seconds from now until the grant is revoked.
+            add: Add `ttl` to the remaining time instead. A grant without a TTL stays unlimited.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant is no longer held.
+            GrantLost: The client already knows that `grant` was lost.
+            BadCommand: `add` is true, and a server runs a release that lacks it.
+        """
+        grant = self._grant(grant)
+        grant.check()
+        if not ttl:
+            raise UsageError(f"extend(ttl={ttl!r}): pass a number of seconds above zero")
+        operation = HeldMachine.folkmoot_add_ttl if add else HeldMachine.extend
+        await self._resource.command(operation, grant.token, time_to_live(ttl), timeout=timeout)
+
+    def _grant(self, grant: Grant | None) -> Grant:
+        if grant is None:
+            claim = held_by_caller(self._resource)
+            if claim is None:
+                raise NotHeld(f"this task or thread does not hold {self!r}: was it lost?")
+            return Grant(claim)
+        given: object = grant  # whatever its type says
+        if not isinstance(given, Grant) or not given.is_of(self._resource):
+            raise UsageError(f"{grant!r} is not a grant of {self!r}: pass one that it returned")
+        return grant
+
+    def _new_claim(self, part: int = 1) -> Claim:
+        return Claim(self._resource, self._words, part=part)
+
+    async def _obtain(
+        self,
+        operation: Callable[..., int],
+        timeout: Duration | None,
+        *args: object,
+        part: int = 1,
+    ) -> Grant:
+        """Claim a part by a command that takes (request, timeout_ms, *args), and wait for it."""
+        resource, claim = self._resource, self._new_claim(part)
+        await Acquisition(claim, timeout).obtain(
+            lambda ms: resource.send(operation, claim.key, ms, *args)
+        )
+        return Grant(claim)
+
+    def _hold(
+        self,
+        operation: Callable[..., int],
+        timeout: Duration | None,
+        *args: object,
+        part: int = 1,
+    ) -> Guarded[Grant]:
+        """Return what `async with` enters: it obtains a part, and gives it back."""
+        return Guarded(
+            lambda: self._obtain(operation, timeout, *args, part=part),
+            f"{self!r}.{operation.__name__}()",
+        )
+
+
+class Shared(Held, Watchable):
+    """Base class of proxies for a `SharedMachine`, which allows several holders."""
+
+    async def evict(self, token: int, *, timeout: Duration | None = None) -> bool:
+        """Forcibly end a grant.
+
+        The next waiters are served immediately. The old holder keeps running until it is notified,
+        so they can overlap; only fencing protects against that.
+
+        Args:
+            token: The grant's fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the grant existed.
+        """
+        return await self._resource.command(SharedMachine.evict, token, timeout=timeout)
+
+    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
+        """Watch the holders.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
+            missed events; its snapshot is a `HeldDescription`.
+        """
+        changes: dict[str, Callable[[Any, int], HeldChange]] = {
+            "granted": lambda parties, index: Taken(tuple(map(Party.of, parties)), index),
+            "freed": lambda fields, index: Freed(tuple(fields[0]), fields[1], index),
+        }
+        return self._watch(
+            *(SharedMachine.describe, changes, HeldDescription.of), initial=initial, buffer=buffer
+        )
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
+        """Return the current holders and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(SharedMachine.describe, **options)
+        return HeldDescription.of(found)
+
+
+class Entered(Held):
+    """Base class of proxies that support `async with proxy` directly."""
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        super().__init__(resource)
+        self._statements = Statements[object]()
+        self._entered: dict[object, Guarded[Grant]] = {}
+
+    def hold(self) -> Guarded[Grant]:
+        """Return the context manager that `async with proxy` enters. Subclasses implement it."""
+        raise NotImplementedError
+
+    async def __aenter__(self) -> Grant:
+        guarded, frame = self.hold(), _calling_frame()
+        grant = await guarded.__aenter__()
+        self._statements.add(claim_of(grant), frame)
+        self._entered[claim_of(grant)] = guarded
+        return grant
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:
+        claim = self._statements.take(_calling_frame(), self._client.guarding.enclosing())
+        if claim is None:
+            raise left_elsewhere(f"{self!r}") from error
+        return await self._entered.pop(claim).__aexit__(kind, error, trace)
+
+
+def _calling_frame() -> FrameType | None:
+    """Return the frame of the code that awaits the caller."""
+    return sys._getframe(1).f_back  # noqa: SLF001 - documented, in spite of its name

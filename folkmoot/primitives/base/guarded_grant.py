@@ -1,0 +1,294 @@
+"""Grants as users hold them, and the blocks that they protect.
+
+`async with grant` runs its block in a cancel scope, which is cancelled when the grant ends. If the
+session is the cause, that happens at the client's local deadline, before the cluster can grant to
+another session. Code that does not await must call `check`, which reads the clock itself:
+
+    1. the process is paused, and its session expires
+    2. it resumes, and the block runs before the client's loop does
+    3. the block calls `check`, or ends: the deadline has passed, so both raise
+
+A block that ends releases the grant and waits for the answer, shielded, but not beyond the session.
+An undelivered release raises nothing, because the end of the session has the same effect.
+"""
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Awaitable, Callable
+from inspect import isawaitable
+from types import TracebackType
+from typing import Generic, NoReturn, Protocol, Self, TypeVar
+
+from folkmoot.core.client.block_scope import BlockScope
+from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.diagnostics.usage_hints import instead, left_elsewhere
+from folkmoot.core.errors import (
+    GrantLost,
+    NotHeld,
+    UsageError,
+)
+from folkmoot.core.session.claim_states import State
+from folkmoot.primitives.base.claim import Claim, Outcome, TransactionRelease
+from folkmoot.transport.backend import is_stray_cancellation, running_task
+
+
+class Body(Protocol):
+    """Code that a grant guards: the cancel scope of a task, or what tells a thread."""
+
+    def cancel(self) -> None:
+        """The grant has ended. Called from the session's loop; must not block or raise."""
+
+
+@instead({"with": "async with grant:", "await": "await grant.release()"})
+class Grant:
+    """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
+
+    `async with grant` cancels the block if the grant is lost, and releases it on exit.
+    """
+
+    def __init__(self, holding: Claim) -> None:
+        self._claim = holding
+        self._scope: BlockScope | None = None
+        self._raised: GrantLost | None = None
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is greater than that of every earlier grant of this resource."""
+        return self._claim.token
+
+    @property
+    def part(self) -> int:
+        """The number of permits held for a semaphore, otherwise 1."""
+        return self._claim.part
+
+    @property
+    def fence(self) -> tuple[int, int]:
+        """The `(resource ID, token)` pair used when you pass `fence=grant` to a write."""
+        return self._claim.fence
+
+    @property
+    def held(self) -> bool:
+        """Whether the grant is still held. The non-raising form of `check()`."""
+        return self._claim.is_held
+
+    def is_of(self, resource: ResourceHandle) -> bool:
+        """Whether this resource has granted it."""
+        return self._claim.resource is resource
+
+    def is_over_by(self, error: BaseException) -> bool:
+        """Whether `error` is what `async with` raised for the loss of this very grant."""
+        return error is self._raised
+
+    def check(self) -> None:
+        """Verify that the grant is still held. Does no I/O and is safe in any thread.
+
+        Raises:
+            GrantLost: The grant was lost. The subclass, such as `LockLost`, matches the primitive.
+            NotHeld: The grant was released.
+        """
+        self._claim.check()
+
+    def error_of_loss(self) -> GrantLost | None:
+        """What tells guarded code that cannot be cancelled; None while the grant is not lost.
+
+        Where it comes out of the body, `body_ended` lets it pass.
+        """
+        ending = self._claim.loss()
+        if ending is not None and self._raised is None:
+            self._raised = self._claim.error(ending)
+        return self._raised
+
+    async def put_back(self) -> None:
+        """Release a grant that was never used."""
+        await self.release()
+
+    async def release(self) -> None:
+        """Release the grant to the next waiter. Idempotent.
+
+        The release is sent even if the caller is cancelled. The call waits, shielded from
+        cancellation, until the cluster confirms it or the session ends.
+
+        Raises:
+            NotHeld: The grant was already lost. The message gives the cause.
+        """
+        await self._release(None)
+
+    async def _release(self, outcome: Outcome | None) -> None:
+        claim = self._claim
+        if claim.state in (State.RELEASING, State.RELEASED):
+            return
+        if claim.state is State.KEPT:  # the program does not want it handed over
+            await claim.release(outcome)
+            return
+        if claim.client.leaving is not None:
+            await claim.client.decided()
+        if claim.loss() is None:
+            await claim.release(outcome)
+        if (ending := claim.loss()) is not None:
+            raise NotHeld(str(claim.error(ending)))
+
+    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
+        """Return how to release it after a block that ended with this error."""
+        return None
+
+    async def __aenter__(self) -> Self:
+        claim = self._claim
+        if claim.client.leaving is not None:
+            await claim.client.decided()
+        claim.check()
+        scope = BlockScope()
+        self.guard(scope)
+        self._scope = scope
+        claim.enter(scope.task)
+        claim.client.guarding.add(scope.task, claim)
+        scope.enter()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:  # `bool` would tell type checkers that errors of the body may be swallowed
+        scope, self._scope = self._scope, None
+        assert scope is not None, f"{self!r} is left and was not entered"
+        rest = scope.leave(kind, error, trace)
+        if isinstance(rest, RuntimeError) and scope.task is not running_task():
+            rest = left_elsewhere(self._claim.title)
+        await self.body_ended(rest)
+        if rest is not None and rest is not error:
+            raise rest
+        return rest is None
+
+    def guard(self, body: Body) -> None:
+        """Cancel this body when the grant ends, from now on: what `async with` does first."""
+        if self._claim.on_lost is not None:
+            raise UsageError(f"{self._claim.title}: this grant guards a body already")
+        self._claim.on_lost = body.cancel
+
+    async def body_ended(self, error: BaseException | None) -> None:
+        """Give the grant back, as the body has ended, with this error or without one.
+
+        Raises LockLost or LeadershipLost, because of `error`, if the grant was lost before.
+        """
+        claim = self._claim
+        await claim.leave(self._outcome_of(error))
+        if claim.ending is None:
+            return
+        # A cancelled block does not wait for a hand-over, which may be waiting for the canceller.
+        if error is None or isinstance(error, Exception):
+            await claim.client.decided()
+        if error is None or error is not self._raised:
+            lost = self._raised = claim.error(claim.ending)
+            if error is None or isinstance(error, Exception):
+                raise lost from error
+            error.add_note(f"Also: {lost}")  # an outside cancellation or an exit propagates
+
+    def __reduce__(self) -> NoReturn:
+        raise cannot_be_sent(self)
+
+    def __repr__(self) -> str:
+        claim, call = self._claim, self._claim.release_call
+        if claim.ending is not None:
+            state = f"lost: {claim.ending.cause}"
+        elif claim.state in (State.RELEASING, State.RELEASED):
+            state = "released with its session" if call and call.error else "released"
+        else:
+            state = "held"
+        return f"<{type(self).__name__} of {claim.title}, token {self.token}, {state}>"
+
+
+def claim_of(grant: Grant) -> Claim:
+    """Return the claim behind a grant."""
+    return grant._claim  # noqa: SLF001 - of this module
+
+
+async def release_together(grant: Grant) -> None:
+    """Give a grant back by a single command, as a part of a transaction; a guarded body goes on."""
+    await TransactionRelease(claim_of(grant)).run()
+
+
+def cannot_be_sent(grant: object) -> UsageError:
+    """Return the error for a grant that is pickled, for another process."""
+    return UsageError(
+        f"{grant!r} cannot be sent: send its `fence`, which any process may give as `fence=`"
+    )
+
+
+G = TypeVar("G", bound=Grant)
+R = TypeVar("R")
+
+
+@instead({"with": "async with ... as held:", "await": "async with ... as held:"})
+class Guarded(Generic[G]):
+    """A single-use async context manager that acquires a grant and guards its block."""
+
+    is_told = False
+    """Who holds it was told already what to write."""
+
+    def __init__(self, obtain: Callable[[], Awaitable[G]], title: str) -> None:
+        self._obtain: Callable[[], Awaitable[G]] | None = obtain
+        self._title = title
+        self._grant: G | None = None
+
+    async def obtain(self) -> G:
+        """Acquire the grant without guarding a block.
+
+        Returns:
+            The grant. You must enter or release it.
+
+        Raises:
+            UsageError: This object was already used.
+        """
+        obtain, self._obtain = self._obtain, None
+        if obtain is None:
+            raise UsageError(f"{self._title} was entered before: create a new one for each block")
+        self._grant = await obtain()
+        return self._grant
+
+    async def __aenter__(self) -> G:
+        return await (await self.obtain()).__aenter__()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:
+        assert self._grant is not None, f"{self._title} is left and was not entered"
+        return await self._grant.__aexit__(kind, error, trace)
+
+    def __repr__(self) -> str:
+        return self._title
+
+    def __del__(self) -> None:
+        if getattr(self, "_obtain", None) is not None and not self.is_told:
+            text = f"{self._title} was never entered, so nothing was guarded: write `async with`"
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
+
+
+class WrongFunction(UsageError):
+    """`run` cannot call its function. Unlike what a job raises, that would be so each time."""
+
+
+async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
+    """Call and await a function that works under a grant. Raises WrongFunction if it is none."""
+    answer = function(grant)
+    if not isawaitable(answer):
+        raise WrongFunction(f"{function!r} returned {answer!r}: run() needs `async def`")
+    try:
+        return await answer
+    except BaseException as error:
+        if is_stray_cancellation(error):  # else one job would end each worker, without a word
+            raise RuntimeError(
+                f"{function!r} raised CancelledError, and its task was not cancelled: catch it "
+                "where a task or a future that was cancelled is awaited"
+            ) from error
+        raise
+
+
+def check_function(function: object) -> None:
+    """Raise UsageError for what was called already."""
+    if not callable(function):
+        raise UsageError(f"run({function!r}): give the function itself, run(job), not run(job())")

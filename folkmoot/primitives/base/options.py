@@ -1,0 +1,84 @@
+"""Options that many operations of many primitives have, in the same words."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from numbers import Real
+from typing import Protocol, TypedDict, runtime_checkable
+
+from folkmoot.core.client.resource import Fence as Fence
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Consistency, Duration, seconds
+from folkmoot.primitives.maps._expiry import EPOCH
+
+_UNIX_MAX_S = 253_402_387_200
+"""The end of the year 9999 in any time zone. A larger number is probably in milliseconds."""
+
+
+@runtime_checkable
+class DateTime(Protocol):
+    """The part of `datetime` that is needed here. The class itself would give access to a clock."""
+
+    def timestamp(self) -> float:
+        """Return the Unix time in seconds."""
+
+    def utcoffset(self) -> object:
+        """Return `None` if there is no time zone."""
+
+
+Timestamp = float | DateTime
+"""A Unix time in seconds, or an aware `datetime`."""
+
+
+class ReadOptions(TypedDict, total=False):
+    """Keyword arguments that every read accepts."""
+
+    consistency: Consistency | str
+    """One of `"linearizable"` (the default), `"lease"` and `"sequential"`."""
+    at_least: int
+    """The oldest revision that the result may reflect. It can come from another process."""
+    timeout: Duration | None
+    """Seconds to wait before raising `OperationTimeout`. By default there is no limit."""
+
+
+class WriteOptions(TypedDict, total=False):
+    """Keyword arguments that writes accept."""
+
+    fence: Fence | None
+    """A grant that must still be held. Otherwise the write raises `Fenced`."""
+    timeout: Duration | None
+    """Seconds to wait before raising `OperationTimeout` (not applied) or `OutcomeUnknown` (possibly
+    applied). By default the call waits for as long as the session lasts.
+    """
+
+
+def time_to_live(ttl: Duration | None, expires_at: Timestamp | None = None) -> int:
+    """Return an expiry as machines take it: see `_expiry.py`."""
+    if expires_at is not None:
+        if ttl is not None:
+            raise UsageError(f"ttl={ttl!r}, expires_at={expires_at!r}: pass only one of them")
+        return EPOCH - _unix_ms(expires_at)
+    if ttl is None:
+        return 0
+    milliseconds = seconds(ttl, "ttl") * 1000
+    if milliseconds == 0:
+        raise UsageError(f"ttl={ttl!r}: seconds above zero are needed, or None")
+    return max(1, round(milliseconds))
+
+
+def _unix_ms(expires_at: object) -> int:
+    unix_s = math.nan
+    if isinstance(expires_at, DateTime):
+        if expires_at.utcoffset() is None:
+            raise UsageError(f"expires_at={expires_at!r} has no time zone: pass an aware datetime")
+        unix_s = max(expires_at.timestamp(), 0)
+    elif isinstance(expires_at, Real) and not isinstance(expires_at, bool):
+        with suppress(OverflowError):
+            unix_s = float(expires_at)
+    if not 0 <= unix_s <= _UNIX_MAX_S:
+        raise UsageError(
+            f"expires_at={expires_at!r}: expected a Unix time in seconds or an aware datetime; "
+            "for a duration, use ttl="
+        )
+    return round(unix_s * 1000)

@@ -1,0 +1,119 @@
+"""The base of all proxies: their resource, and how they write and read.
+
+A proxy is a thin typed face. It has no state of its own but the greatest revision that it has made.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, TypeVarTuple
+
+from folkmoot.core.client.resource import Operation
+from folkmoot.core.diagnostics.usage_hints import unknown_option
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Consistency, Duration, seconds
+from folkmoot.primitives.base.options import Fence, ReadOptions, WriteOptions
+from folkmoot.primitives.watching.subscription_table import KEY
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, StateSource, Watch
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+C = TypeVar("C")
+R = TypeVar("R")
+Args = TypeVarTuple("Args")
+
+
+class Proxy:
+    """Base class of the client-side objects that represent a resource."""
+
+    _waits_by: ClassVar[tuple[str, ...]] = ()
+    """The methods with which `Cluster.wait_any` can wait for it, the usual one first."""
+    _ends_with: ClassVar[Mapping[str, tuple[str, str]]] = {}
+    """Those of them that do more than wait: by what they wait, and what makes their answer of that.
+    """
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        if isinstance(resource, str):
+            name = type(self).__name__
+            raise UsageError(f"a {name} belongs to a cluster: cluster.{name.lower()}({resource!r})")
+        if not hasattr(resource, "client"):
+            raise UsageError(
+                f"a {type(self).__name__} needs a resource of an asynchronous cluster, not "
+                f"{resource!r}: with folkmoot.sync call its command() and query() yourself"
+            )
+        self._resource = resource
+        self._client = resource.client
+        self._revision = 0
+
+    @property
+    def name(self) -> str:
+        """The resource's name."""
+        return self._resource.name
+
+    def _write(
+        self,
+        operation: Operation[*Args, R],
+        *args: *Args,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+        **unknown: object,
+    ) -> Coroutine[Any, Any, R]:
+        """Send a command at once; the answer comes to who awaits what this returns."""
+        if unknown:
+            raise _unknown(self, unknown, WriteOptions.__annotations__)
+        timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        if self._client.unreported and fence is None:
+            self._client.unreported.check_write()
+        return self._resource.send(operation, *args, fence=fence).wait(timeout_s)
+
+    def _read(
+        self,
+        operation: Operation[*Args, R],
+        *args: *Args,
+        consistency: Consistency | str = Consistency.LINEARIZABLE,
+        at_least: int = 0,
+        timeout: Duration | None = None,
+        **unknown: object,
+    ) -> Coroutine[Any, Any, tuple[R, int]]:
+        """Make a read; it is sent when what this returns is awaited."""
+        if unknown:
+            raise _unknown(self, unknown, ReadOptions.__annotations__)
+        return self._resource.query(
+            operation, *args, consistency=consistency, at_least=at_least, timeout=timeout
+        )
+
+    def _watch(
+        self,
+        query: Callable[..., Any],
+        changes: Mapping[str, Callable[[Any, int], C]],
+        read: Callable[[Any], Any] = lambda answer: answer,
+        *args: object,
+        initial: bool = False,
+        buffer: int = BUFFER_EVENTS,
+        key: str = "",
+    ) -> Watch[C]:
+        """Return a watch of what the machine tells, to all or to who watches a key: see
+        `StateSource`.
+        """
+        source = StateSource(self._resource, query, changes, read, *args)
+        if key:
+            source.filter = KEY, key
+        return Watch(self._resource, source, initial=initial, buffer=buffer)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}>"
+
+
+def _unknown(
+    proxy: Proxy, options: Mapping[str, object], known: Mapping[str, object]
+) -> UsageError:
+    """Return the error for options that have come through the public method as they were given."""
+    frame: Any = inspect.currentframe()
+    while frame.f_code.co_name.startswith("_"):
+        frame = frame.f_back
+    method = frame.f_code
+    own = method.co_varnames[: method.co_argcount + method.co_kwonlyargcount]
+    return unknown_option(f"{type(proxy).__name__}.{method.co_name}()", options, [*own, *known])

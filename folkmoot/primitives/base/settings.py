@@ -1,0 +1,59 @@
+"""The requests behind every `configure()` and `settings()`. See `_settings_machine.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any
+
+from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.errors import BadCommand, UsageError
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.settings_machine import ConfigurableMachine
+
+
+class _ConfigureCall(Call[dict[str, int]]):
+    __slots__ = ()
+
+    def _warn(self) -> None:
+        """Drop the warning about different settings: it describes those that were replaced."""
+
+
+async def write_settings(
+    resource: ResourceHandle, changes: Mapping[str, int | None], timeout: Duration | None
+) -> None:
+    """Change settings, given by the machine's names. `None` restores a default."""
+    target = resource.target
+    if not changes:
+        raise UsageError(f"{target.type_name} {resource.name!r}: pass a setting to configure()")
+    timeout_s = None if timeout is None else seconds(timeout)
+    if resource.client.unreported:
+        resource.client.unreported.check_write()
+    name = ConfigurableMachine.folkmoot_configure.__name__
+    call = _ConfigureCall(resource, name, (dict(changes),), None)
+    resource.client.issue(call)
+    with requires_upgrade("configure()"):
+        current = await call.wait(timeout_s)
+    # The client compares later requests for this resource with these.
+    target.config = {key: current[key] for key in [*target.config, *changes] if key in current}
+
+
+async def read_settings(
+    read: Callable[..., Coroutine[Any, Any, tuple[Any, int]]], options: ReadOptions
+) -> dict[str, int]:
+    """Return the settings in effect, by the machine's names, using a proxy's `_read`."""
+    with requires_upgrade("settings()"):
+        config, _ = await read(ConfigurableMachine.folkmoot_get_settings, **options)
+    return dict(config)
+
+
+@contextmanager
+def requires_upgrade(method: str) -> Iterator[None]:
+    """Explain the refusal of a server that predates an operation."""
+    try:
+        yield
+    except BadCommand as error:
+        if " has no command " not in str(error) and " has no query " not in str(error):
+            raise
+        raise BadCommand(f"{method} needs a newer release: upgrade all servers ({error})") from None

@@ -1,0 +1,89 @@
+"""Settings that can change after a resource is created. `_settings.py` is the client side.
+
+Pure: no I/O, no clock, no randomness.
+
+    commands   folkmoot_configure({name: value, or nil for the default}) -> all settings
+    queries    folkmoot_get_settings() -> all settings
+
+The command enters the log only once every member has it
+(core/replica/membership/machine_versions.py). Until a resource is configured, its behavior and
+snapshot format are those of earlier releases.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from folkmoot.core.errors import BadCommand, ConfigError
+from folkmoot.core.state.machine import Context, Machine, QueryContext, command, operates, query
+
+Changes = Mapping[str, Any]
+_SETTINGS = "folkmoot.settings"
+
+
+class ConfigurableMachine(Machine):
+    """A mixin, listed last, that adds `folkmoot_configure`.
+
+    A subclass implements `folkmoot_config`, `folkmoot_load_config` and `folkmoot_reconfigure`,
+    wraps its stored state, and is never idle once `folkmoot_is_configured` is set.
+    """
+
+    def __init_subclass__(cls) -> None:
+        # Machine inherits operations from the first base only.
+        cls.commands = {**ConfigurableMachine.commands, **cls.commands}
+        cls.queries = {**ConfigurableMachine.queries, **cls.queries}
+        super().__init_subclass__()
+
+    @command
+    @operates
+    def folkmoot_configure(self, context: Context, changes: dict[str, object]) -> dict[str, int]:
+        """Change some settings, keep all of them until deletion, and return them."""
+        if changes:
+            self.folkmoot_reconfigure(context, changes)
+            self.folkmoot_is_configured = True
+        return self.folkmoot_config()
+
+    @query
+    def folkmoot_get_settings(self, context: QueryContext) -> dict[str, int]:
+        """Return the settings in effect."""
+        return self.folkmoot_config()
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Validate the changes, accept the command, and adapt the state to them."""
+        raise NotImplementedError(f"{type(self).__name__}.folkmoot_reconfigure")
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt a result of `folkmoot_config`, without touching the data."""
+        raise NotImplementedError(f"{type(self).__name__}.folkmoot_load_config")
+
+    def folkmoot_validate(
+        self, kind: Callable[[Changes], Machine], changes: Changes
+    ) -> dict[str, int]:
+        """Return the changed settings, or raise BadCommand if `kind` rejects them."""
+        merged = {**self.folkmoot_config(), **changes}
+        try:
+            empty = kind({name: value for name, value in merged.items() if value is not None})
+        except ConfigError as error:
+            # This text is replicated state, unlike the constructor's.
+            raise BadCommand(
+                f"invalid settings for a {self.type_name} that has {self.folkmoot_config()}: "
+                "check their names and ranges"
+            ) from error
+        return empty.folkmoot_config()
+
+    def folkmoot_wrap(self, state: list[Any]) -> list[Any]:
+        """Add the settings, if they were configured, to a snapshot or remainder."""
+        if not self.folkmoot_is_configured:
+            return state
+        # Appended, because some states are already nested as deeply as the codec allows.
+        return [*state, {_SETTINGS: self.folkmoot_config()}]
+
+    def folkmoot_unwrap(self, data: list[Any]) -> list[Any]:
+        """Restore the settings that `folkmoot_wrap` added, and return the state."""
+        *state, last = data
+        if type(last) is not dict or _SETTINGS not in last:
+            return data
+        self.folkmoot_is_configured = True
+        self.folkmoot_load_config(last[_SETTINGS])
+        return state

@@ -1,0 +1,235 @@
+"""What a client keeps on the servers for as long as a body runs, whatever becomes of its sessions.
+
+It is owned by the session, so that it goes when the client dies; and it is made anew under the next
+one where the session alone was lost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+import anyio
+
+from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline
+from folkmoot.core.client.resource import Call
+from folkmoot.core.errors import (
+    ClosedError,
+    ConditionFailed,
+    FolkmootError,
+    SessionEnded,
+    UsageError,
+)
+from folkmoot.core.protocol.codec_record import CodecMismatch
+from folkmoot.core.runtime import real_time
+from folkmoot.core.session.requests import Ending, Request
+from folkmoot.core.session.retry import retry_delay
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.maps._modify_turns import turn
+from folkmoot.primitives.values.encoding import Encoded, Values
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+
+LOOK_S = 0.25
+"""So often it looks whether a name is free."""
+
+
+class Kept(Generic[V]):
+    """A value under a name of its own, while its body runs: to be entered with `async with`."""
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        values: Values[V],
+        name: str,
+        value: V,
+        timeout: Duration | None = 0,
+    ) -> None:
+        self.name = name
+        """The name under which it is listed. A generated name is available after entering."""
+        self._resource = resource
+        self._values = values
+        self._value, self._data = value, Encoded(values, values.encode(name, value))
+        """What the next session is to say: the last that has been applied, or may be."""
+        resource.target.codec.pending = None  # it is not sent until the block is entered
+        self._request = 0
+        self._timeout = timeout
+        """So long it waits for a name that another has."""
+        self._member: _Member | None = None
+        """Its request, from the first successful join until the block ends."""
+
+    @property
+    def is_listed(self) -> bool:
+        """Whether other clients can see it, as far as this client knows.
+
+        After session expiry it is false until the client has rejoined, which requires the name to
+        be free.
+        """
+        member = self._member
+        session_id = member.listed_in if member is not None and member.is_open else 0
+        return session_id != 0 and not self._resource.client.has_expired(session_id)
+
+    async def update(self, value: V, *, timeout: Duration | None = None) -> None:
+        """Change the published value. Watchers receive `Changed`.
+
+        Args:
+            value: The new value.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        await self._update(lambda _: value, timeout)
+
+    async def _update(self, change: Callable[[V], V], timeout: Duration | None) -> None:
+        """One at a time, so that none builds on one that then turns out not to be applied."""
+        left = Deadline(timeout)
+        async with turn(self._resource, self.name, left):
+            member = self._member
+            if member is None:
+                raise UsageError(
+                    f"{self!r} is not entered, or was left: use `async with ... as me`"
+                )
+            if member.ending is not None:
+                raise member.ending.error(repr(self))
+            before, value = (self._value, self._data), change(self._value)
+            data = self._values.encode(self.name, value)
+            call = self._resource.send(GroupMachine.join, self.name, data, self._request)
+            self._value, self._data, member.needs_undo = value, Encoded(self._values, data), True
+            try:
+                await call.wait(left.seconds())
+            except BaseException as error:
+                if not call.sequence or getattr(error, "applied", None) == "no":
+                    self._value, self._data = before
+                raise
+            member.listed_in = call.session_id
+
+    async def __aenter__(self) -> Self:
+        if self._request:
+            raise UsageError(f"{self!r} was entered before: create a new one for each block")
+        self._request, left = next(self._resource.client.numbers), Deadline(self._timeout)
+        # A timeout of 0 does not wait for the name, but it does wait for the answer.
+        answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
+        while True:
+            try:
+                await self._join(answer_by)
+                return self
+            except ConditionFailed:
+                left_s = left.seconds()
+                if left_s == 0:
+                    raise
+            await real_time.sleep(LOOK_S if left_s is None else min(LOOK_S, left_s))
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        member, self._member = self._member, None
+        if member is not None:
+            self._resource.client.requests.cancel(member)
+            if member.leaving is not None:
+                with anyio.CancelScope(shield=True), suppress(FolkmootError):
+                    await member.leaving.wait(LEAVE_S)
+
+    async def _join(self, left: Deadline) -> None:
+        resource, requests = self._resource, self._resource.client.requests
+        is_named = self.name[-1:] not in ("", "/")  # otherwise the cluster generates a unique name
+        member = _Member(resource, self.name if is_named else self, self._args)
+        if member.key in requests.keys_of(resource):
+            raise ConditionFailed(f"this client is {self.name!r} already: use another name")
+        call = member.call = resource.send(GroupMachine.join, *self._args())
+        requests.add(member)
+        try:
+            self.name, _ = await call.wait(left.seconds(at_least=LAST_ANSWER_S))
+        except BaseException:
+            requests.cancel(member)
+            raise
+        requests.rekey(member, self.name)
+        member.listed_in, self._member = call.session_id, member
+
+    def _args(self) -> tuple[str, bytes, int]:
+        """What `join` is sent with."""
+        return self.name, self._data.to_send(), self._request
+
+    def __repr__(self) -> str:
+        return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"
+
+
+class _Member(Request):
+    """A name in a group. After a lost session it joins again, until that succeeds."""
+
+    reopens = True
+    resource: ResourceHandle
+
+    def __init__(
+        self, resource: ResourceHandle, key: object, args: Callable[[], tuple[str, bytes, int]]
+    ) -> None:
+        self.resource, self.key = resource, key
+        self.args = args
+        self.listed_in = 0
+        """The latest session in which a join succeeded."""
+        self.ending: Ending | None = None
+        self.leaving: Call[Any] | None = None
+
+    @property
+    def is_relied_on(self) -> bool:
+        """Whether it has joined: members divide work among themselves."""
+        return self.listed_in != 0
+
+    def undo(self) -> None:
+        """Leave the group."""
+        name, _, request = self.args()
+        self.leaving = self.resource.undo(GroupMachine.leave, name, request)
+
+    def on_end(self, ending: Ending) -> None:
+        """Record why it can no longer be updated."""
+        self.ending = ending
+
+    def on_new_session(self) -> None:
+        """Join again."""
+        if self.listed_in:
+            _Rejoin(self, 0).send()
+
+
+class _Rejoin(Call[Any]):
+    """One attempt to join again. No caller could handle an error, so all errors are retried."""
+
+    __slots__ = ("_attempt", "_member")
+
+    def __init__(self, member: _Member, attempt: int) -> None:
+        super().__init__(member.resource, GroupMachine.join.__name__, member.args(), None)
+        self._member, self._attempt = member, attempt
+
+    def send(self) -> None:
+        """Queue it as the member's opening command."""
+        self._member.call = self
+        try:
+            self.resource.client.issue(self)
+        except FolkmootError as error:
+            self.error = error
+            self.finished()
+
+    def finished(self) -> None:
+        """Record the success, or schedule the next attempt."""
+        client = self.resource.client
+        if self.error is None:
+            self._member.listed_in = self.session_id
+        elif not isinstance(self.error, SessionEnded | ClosedError):
+            delay_s = retry_delay(self.error, self._attempt, None, client.random.random())
+            client.expire_after(self, delay_s or 0.0)
+            if not self._attempt and self.error.code != CodecMismatch.code:
+                client.warn(
+                    f"{self._member.key!r} has lost its session and cannot join "
+                    f"{self.resource.type_name} {self.resource.name!r} again: {self.error}; "
+                    "retrying"
+                )
+
+    def run_out(self) -> None:
+        """Make the next attempt, unless the member has left or lost another session."""
+        if self._member.is_open and self._member.call is self:
+            _Rejoin(self._member, self._attempt + 1).send()

@@ -1,0 +1,142 @@
+"""Barrier: so many parties wait for each other, and go on together. Again and again.
+
+WHAT IT PROMISES. All parties of a round go on from one entry of the log, each with a position of
+its own. Who is cancelled, or dies while it waits, is not counted any more: the others go on waiting
+for one in its place, and can `abort` if there will be none. It is as `asyncio.Barrier` is.
+
+The machine behind it is in `barrier_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Unpack
+
+import attrs
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import BarrierBroken
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.waiting import Waiting, Waits
+from folkmoot.primitives.coordination.barrier_machine import BarrierMachine, BarrierState
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+
+@attrs.frozen
+class Gathered:
+    """The number of waiters changed, or the barrier was broken or reset."""
+
+    waiting: int
+    is_broken: bool
+    revision: int
+
+
+@attrs.frozen
+class BarrierDescription:
+    """The state of a barrier."""
+
+    parties: int
+    """Number of parties needed to pass the barrier."""
+    is_broken: bool
+    waiting: int
+    """Total number of waiters."""
+    waiters: tuple[Waits, ...]
+    """The first waiters, in order of arrival."""
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+    @classmethod
+    def of(cls, found: BarrierState) -> BarrierDescription:
+        """Return what the cluster says."""
+        return cls(found["parties"], found["is_broken"], *Waits.all(found))
+
+
+BarrierChange = Gathered | Resync[BarrierDescription]
+
+
+@instead(
+    {
+        "with": "await barrier.wait()",
+        "async with": "await barrier.wait()",
+        "n_waiting": "(await barrier.describe()).waiting",
+        "broken": "(await barrier.describe()).is_broken",
+    }
+)
+class Barrier(Waiting, Watchable):
+    """A reusable barrier at which a fixed number of parties wait for each other.
+
+    Create one with `cluster.barrier(name, parties=3)`. Each waiting task is one party.
+    """
+
+    @staticmethod
+    def configuration(parties: int) -> dict[str, int]:
+        """Return what a barrier is made with that waits for so many."""
+        config = {"parties": integer(parties, "parties", 1)}
+        BarrierMachine(config)
+        return config
+
+    async def wait(self, *, timeout: Duration | None = None) -> int:
+        """Wait until all parties have arrived.
+
+        A party that gives up, times out or loses its session no longer counts. The others keep
+        waiting.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            This party's arrival position, from 0 to `parties - 1`, unique within the round.
+
+        Raises:
+            BarrierBroken: The barrier is broken, or was aborted or reset during the wait.
+            OperationTimeout: The timeout expired.
+        """
+        position, _ = await self._wait(BarrierMachine.wait, timeout=timeout, wanted="all parties")
+        if position is None:
+            raise BarrierBroken(f"{self!r} was aborted or reset during the wait")
+        return int(position)
+
+    async def abort(self, **options: Unpack[WriteOptions]) -> None:
+        """Break the barrier. Current and future waiters get `BarrierBroken` until `reset()`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
+        await self._write(BarrierMachine.abort, **options)
+
+    async def reset(self, **options: Unpack[WriteOptions]) -> None:
+        """Restore the barrier to its initial state. Current waiters get `BarrierBroken`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
+        await self._write(BarrierMachine.reset, **options)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> BarrierDescription:
+        """Return the barrier's state and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(BarrierMachine.describe, **options)
+        return BarrierDescription.of(found)
+
+    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[BarrierChange]:
+        """Watch the number of waiters.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Gathered` events. A `Resync` replaces missed
+            events; its snapshot is a `BarrierDescription`.
+        """
+
+        def gathered(fields: Any, revision: int) -> Gathered:
+            return Gathered(fields[0], fields[1], revision)
+
+        source = BarrierMachine.describe, {"changed": gathered}, BarrierDescription.of
+        return self._watch(*source, initial=initial, buffer=buffer)

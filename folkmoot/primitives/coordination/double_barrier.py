@@ -1,0 +1,229 @@
+"""DoubleBarrier: so many parties begin a piece of work together, and end it together.
+
+WHAT IT PROMISES. All parties of a round enter from one entry of the log, and none goes on behind
+the work before all have ended theirs. Who dies inside has left, so that nobody waits for the dead.
+
+The machine behind it is in `double_barrier_machine.py`.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self, Unpack
+from weakref import WeakKeyDictionary, ref
+
+import attrs
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import NotHeld, SessionEnded
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.waiting import Waiting, Waits
+from folkmoot.primitives.coordination.double_barrier_machine import (
+    DoubleBarrierMachine,
+    DoubleBarrierState,
+)
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.transport.backend import caller
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@attrs.frozen
+class Moved:
+    """Parties arrived at, entered or left the double barrier."""
+
+    waiting: int
+    """Number of parties waiting to enter."""
+    inside: int
+    revision: int
+
+
+@attrs.frozen
+class DoubleBarrierDescription:
+    """The state of a double barrier."""
+
+    parties: int
+    """Number of parties that enter together."""
+    inside: int
+    waiting: int
+    """Number of parties waiting to enter."""
+    waiters: tuple[Waits, ...]
+    """The first waiters, in order of arrival."""
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+    @classmethod
+    def of(cls, found: DoubleBarrierState) -> DoubleBarrierDescription:
+        """Return what the cluster says."""
+        return cls(found["parties"], found["inside"], *Waits.all(found))
+
+
+@attrs.frozen
+class _Party:
+    """One that is inside."""
+
+    caller: ref[Any]
+    """The task or thread that has entered."""
+    session: int
+    number: int
+    has_left: bool = False
+    is_past: bool = False
+    """It has left an earlier round: only its own caller may still want to hear that all have."""
+
+
+DoubleBarrierChange = Moved | Resync[DoubleBarrierDescription]
+
+
+@instead({"with": "async with barrier:", "await": "await barrier.enter()"})
+class DoubleBarrier(Waiting, Watchable):
+    """A barrier that makes a fixed number of parties start and finish together.
+
+    Create one with `cluster.double_barrier(name, parties=3)` and use `async with barrier`. Each
+    task is one party. A party whose block raises, or whose session ends, leaves without waiting for
+    the others.
+    """
+
+    _abandon = DoubleBarrierMachine.abandon
+
+    @staticmethod
+    def configuration(parties: int) -> dict[str, int]:
+        """Return what a double barrier is made with that waits for so many."""
+        config = {"parties": integer(parties, "parties", 1)}
+        DoubleBarrierMachine(config)
+        return config
+
+    async def enter(self, *, timeout: Duration | None = None) -> None:
+        """Wait until all parties have arrived, then enter.
+
+        A party that gives up or times out no longer counts. One that arrives while others are
+        inside waits for the next round.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+        """
+        party, _ = await self._wait(
+            DoubleBarrierMachine.enter, timeout=timeout, wanted="all parties"
+        )
+        me, parties = caller(), _PARTIES.get(self._resource, [])
+        parties[:] = [
+            attrs.evolve(one, is_past=one.has_left)
+            for one in parties
+            if not (one.has_left and one.caller() in (None, me))
+        ]
+        self._keep(self._client.session_id, party)
+
+    async def leave(self, *, timeout: Duration | None = None) -> None:
+        """Leave the barrier and wait until all parties have left.
+
+        The party leaves even if the call is cancelled or times out. Call `leave()` again to resume
+        waiting.
+
+        Args:
+            timeout: Seconds to wait for the other parties. `None` means no limit.
+
+        Raises:
+            NotHeld: No party of this client is inside.
+            OperationTimeout: The timeout expired.
+        """
+        self._client.check_alone(f"to leave {self!r}")
+        party, wanted = self._party(), "all parties to leave"
+        args = DoubleBarrierMachine.leave, 0 if party is None else party.number
+        try:
+            await self._wait(*args, timeout=timeout, wanted=wanted)
+        except SessionEnded:
+            raise
+        except BaseException as error:
+            if isinstance(error, NotHeld):
+                if party is not None and party.has_left:
+                    return  # and so have all others meanwhile
+                raise
+            self._leave_at_once(party)
+            if party is not None:
+                self._keep(party.session, party.number, has_left=True)
+            raise
+
+    def _keep(self, session: int, number: int, *, has_left: bool = False) -> None:
+        """Remember a party of this task or thread, and the session under which it is inside."""
+        party = _Party(ref(caller()), session, number, has_left)
+        _PARTIES.setdefault(self._resource, []).append(party)
+
+    def _party(self) -> _Party | None:
+        """Take the party of this task or thread; or, where it has none, any (None: of the session).
+
+        Raises NotHeld where its session was lost: then it has left.
+        """
+        parties, me = _PARTIES.get(self._resource, []), ref(caller())
+        mine = next((one for one in reversed(parties) if one.caller == me), None)
+        here = self._client.session_id
+        found = mine or next(
+            (one for one in parties if one.session == here and not one.is_past), None
+        )
+        if found is None:
+            return None
+        parties.remove(found)
+        if found.session != here:
+            raise NotHeld(f"{self!r}: the session under which this party was inside was lost")
+        return found
+
+    def _leave_at_once(self, party: _Party | None) -> None:
+        """Let a party be gone, if it is not; wait for nobody."""
+        if party is not None:
+            self._resource.undo(DoubleBarrierMachine.abandon, party.number)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> DoubleBarrierDescription:
+        """Return the waiters and the number of parties inside.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(DoubleBarrierMachine.describe, **options)
+        return DoubleBarrierDescription.of(found)
+
+    def watch(
+        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[DoubleBarrierChange]:
+        """Watch the number of parties waiting and inside.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Moved` events. A `Resync` replaces missed
+            events; its snapshot is a `DoubleBarrierDescription`.
+        """
+
+        def moved(fields: Any, revision: int) -> Moved:
+            return Moved(fields[0], fields[1], revision)
+
+        source = DoubleBarrierMachine.describe, {"changed": moved}, DoubleBarrierDescription.of
+        return self._watch(*source, initial=initial, buffer=buffer)
+
+    async def __aenter__(self) -> Self:
+        await self.enter()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Leave. Who leaves by an error or a cancellation waits for nobody."""
+        if error is None:
+            await self.leave()
+        else:
+            with suppress(NotHeld):
+                self._leave_at_once(self._party())
+
+
+_PARTIES: WeakKeyDictionary[ResourceHandle, list[_Party]] = WeakKeyDictionary()
+"""Those of this client that are inside, or have left and did not wait for the others."""

@@ -1,0 +1,556 @@
+"""Election: one leader among many candidates, by priority and then first come, first served.
+
+WHAT IT PROMISES. At any index of the log at most one candidate leads, and each reign has a fencing
+token above all before it. A reign ends by resignation, by an operator's eviction, or with its
+session, and in that same entry the first candidate in the queue leads (or soon, where the session
+had thousands of resources open). Candidacies are part of the
+replicated state: listed in order, and withdrawn by cancellation, by timeout (on log time), or with
+their session. A newcomer of higher priority passes those who wait and never deposes the leader.
+
+GUARDED CODE. What runs "while leader" (`lead`, `run`) is cancelled before the cluster can elect a
+candidate of another session; then LeadershipLost is raised. A transfer and `resign` are orderly as
+well: the leader's code is cancelled first, and the leadership passes when it has ended. Only an
+eviction does not wait, which is what it is for.
+
+WHAT IT DOES NOT. What a leader has sent elsewhere may arrive after its reign. Pass the token on;
+this toolkit's own writes take `fence=term`.
+
+The machine behind it is in `election_machine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+
+import attrs
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
+from folkmoot.core.client.resource import Operation
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    ElectionTimeout,
+    FolkmootError,
+    LeadershipLost,
+    NotHeld,
+    UsageError,
+)
+from folkmoot.core.session.requests import Ending
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.acquire import Acquisition, held_by_client
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.grant_proxy import held_words
+from folkmoot.primitives.base.guarded_grant import (
+    Grant,
+    Guarded,
+    call_with,
+    check_function,
+)
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.coordination.election_machine import (
+    CANDIDATES,
+    ElectionMachine,
+    ElectionState,
+    Reign,
+    Waiting,
+)
+from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+R = TypeVar("R")
+
+_RELEASE_S = 2.0
+"""So long `resign` waits for the release of a term that guards no body."""
+
+
+@attrs.frozen
+class Leader(Generic[V]):
+    """A current or former leader."""
+
+    token: int
+    """Fencing token of the leadership term."""
+    value: V | None
+    """The value that the leader published, or `None`."""
+    since: float
+    """Log time at which the term began, in seconds."""
+    session: int
+    client: str
+    """The name of the session's client."""
+    number: int
+    """The leader's candidate number."""
+
+
+@attrs.frozen
+class Candidate(Generic[V]):
+    """A candidate waiting to be elected."""
+
+    number: int
+    """Identifies the candidate in `promote()`, `transfer_to()`, `evict()` and `resign()`."""
+    value: V | None
+    priority: int
+    since: float
+    """Log time in seconds."""
+    session: int
+    client: str
+
+
+@attrs.frozen
+class ElectionDescription(Generic[V]):
+    """The leader and candidates of an election."""
+
+    leader: Leader[V] | None
+    candidates: tuple[Candidate[V], ...]
+    """The first waiting candidates, in order. Long queues are truncated."""
+    waiting: int
+    """Total number of waiting candidates."""
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+
+@attrs.frozen
+class Elected(Generic[V]):
+    """A leadership term began."""
+
+    leader: Leader[V]
+    revision: int
+
+
+@attrs.frozen
+class Proclaimed(Generic[V]):
+    """The leader changed its value."""
+
+    leader: Leader[V]
+    revision: int
+
+
+@attrs.frozen
+class Vacant:
+    """A leadership term ended. `Elected` follows if a candidate was waiting."""
+
+    token: int
+    cause: str
+    """One of `"resigned"`, `"evicted"` and `"expired"`."""
+    revision: int
+
+
+@attrs.frozen
+class CandidateJoined(Generic[V]):
+    """A candidate joined the queue."""
+
+    candidate: Candidate[V]
+    revision: int
+
+
+@attrs.frozen
+class CandidateLeft:
+    """A candidate left the queue because it was elected, withdrew or was removed."""
+
+    candidate: int
+    """The candidate's number."""
+    revision: int
+
+
+CandidateChange = CandidateJoined[V] | CandidateLeft | Resync[tuple[Candidate[V], ...]]
+ElectionChange = Elected[V] | Proclaimed[V] | Vacant | Resync[Leader[V] | None]
+
+
+def _token(answer: list[int]) -> int:
+    return answer[1] if answer else 0
+
+
+class Term(Grant, Generic[V]):
+    """The grant for one leadership term."""
+
+    def __init__(self, holding: Claim, values: Values[V]) -> None:
+        super().__init__(holding)
+        self._values = values
+
+    @property
+    def number(self) -> int:
+        """The leader's candidate number."""
+        return int(self._claim.answer[0])
+
+    async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
+        """Publish a new value for the leader. Watchers receive `Proclaimed`.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: The term has ended.
+        """
+        data = _encode(self._values, value)
+        resource = self._claim.resource
+        return await resource.command(ElectionMachine.proclaim, self.token, data, timeout=timeout)
+
+    async def resign(self) -> None:
+        """End the term now, like `release()`. The rest of the block runs unguarded."""
+        await self.release()
+
+
+@instead(
+    {
+        "with": "async with election.lead() as term:",
+        "async with": "async with election.lead() as term:",
+        "await": "async with election.lead() as term:",
+        "campaign": "async with election.lead() as term:",
+        "is_leader": "term.held",
+        "release": "await term.resign()",
+    }
+)
+class Election(Proxy, Watchable, Generic[V]):
+    """Leader election among candidates in any number of processes.
+
+    Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
+    order. Each can publish a value, such as its address. A value that encodes to zero bytes is read
+    back as `None`.
+    """
+
+    _words = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
+    _waits_by = ("acquire",)
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        type: type[V] | Any = None,
+        *,
+        codec: CodecName | Codec[V] = "msgpack",
+    ) -> None:
+        super().__init__(resource)
+        self._values: Values[V] = Values(
+            type,
+            codec,
+            bytes_max=lambda: resource.client.limits.value_bytes_max,
+            where=f"election {resource.name!r}",
+        )
+
+    def lead(
+        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+    ) -> Guarded[Term[V]]:
+        """Lead for the duration of an `async with` block.
+
+        Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
+        is lost, the block is cancelled.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            An async context manager that yields the term.
+
+        Raises:
+            LeadershipLost: Leadership was lost before the block ended.
+        """
+        return Guarded(
+            lambda: self.acquire(value=value, priority=priority, timeout=timeout),
+            f"{self!r}.lead()",
+        )
+
+    async def acquire(
+        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+    ) -> Term[V]:
+        """Become a candidate and wait to be elected.
+
+        Prefer `lead()`. With this method you must enter the term or call `term.resign()` yourself.
+        Cancelling the call withdraws the candidate and ends a term that began in the meantime.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+
+        Returns:
+            The leadership term.
+
+        Raises:
+            ElectionTimeout: The timeout expired. The candidate is withdrawn.
+            LeadershipLost: The candidate was evicted or resigned while waiting.
+            UsageError: The call is inside a block that leads this election.
+            Unavailable: `timeout` is 0 and no server responded.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
+        data, rank = _encode(self._values, value), integer(priority, "priority")
+        resource, claim = self._resource, Claim(self._resource, self._words)
+        encoded = Encoded(self._values, data)
+        await Acquisition(claim, timeout).obtain(
+            lambda ms: resource.send(
+                ElectionMachine.campaign, claim.key, data and encoded.to_send(), rank, ms
+            )
+        )
+        return Term(claim, self._values)
+
+    async def run(
+        self,
+        function: Callable[[Term[V]], Awaitable[R]],
+        *,
+        value: V | None = None,
+        priority: int = 0,
+    ) -> R:
+        """Call a function each time this candidate is elected, until the function returns.
+
+        If leadership is lost, the function is cancelled. The candidate then rejoins the queue. It
+        does so after `resign()`, eviction, session expiry, an outage or a full disk. Exceptions
+        from the function propagate unless the loss of leadership caused them.
+
+        Args:
+            function: Called with the `Term`.
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+
+        Returns:
+            The function's return value.
+        """
+        check_function(function)
+        retry = Retry(self._client, NO_DEADLINE)
+        while True:
+            term: Term[V] | None = None
+            try:
+                async with self.lead(value=value, priority=priority) as term:
+                    retry.succeeded()
+                    return await call_with(function, term)
+            except FolkmootError as error:
+                if term is not None:
+                    if not (term.is_over_by(error) and _is_of_the_loss(error.__cause__)):
+                        raise
+                elif not isinstance(error, LeadershipLost):  # an evicted candidate rejoins at once
+                    await retry.after(error)
+
+    async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
+        """Return the current leader, or `None` if there is none.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(ElectionMachine.leader, **options)
+        return None if found is None else _leader(self._values, found)
+
+    async def candidates(self, **options: Unpack[ReadOptions]) -> tuple[Candidate[V], ...]:
+        """Return the waiting candidates in order. Long queues are truncated.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return (await self.describe(**options)).candidates
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
+        """Return the current leader and the waiting candidates.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(ElectionMachine.describe, **options)
+        leader, values = found["leader"], self._values
+        return ElectionDescription(
+            leader=None if leader is None else _leader(values, leader),
+            candidates=tuple(_candidate(values, fields) for fields in found["candidates"]),
+            waiting=found["waiting"],
+            time=found["time"] / 1000,
+        )
+
+    async def resign(
+        self,
+        candidate: Candidate[V] | Leader[V] | int | None = None,
+        *,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Withdraw this client's candidates, whether leading or waiting.
+
+        Each affected task gets `LeadershipLost` with the cause `"resigned"`. The next leader is
+        elected once the old leader's block has exited, which can be after this call returns.
+
+        Args:
+            candidate: The candidate or its number. `None` selects all of this client's candidates.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The number of candidates withdrawn.
+        """
+        number = None if candidate is None else _number(candidate)
+        claim = held_by_client(self._resource)
+        left, call = Deadline(timeout), self._resource.send(ElectionMachine.resign, number, True)
+        count = await call.wait(left.seconds())
+        if count and claim is not None and claim.answer and number in (None, claim.answer[0]):
+            claim.revoke(Ending("resigned", call.index))  # its event follows the answer
+            if claim.owner is None:  # no block has to end first, so the next read must show it
+                wait_s = _RELEASE_S if (left_s := left.seconds()) is None else left_s
+                withdrawal = self._resource.undo(self._words.withdraw, claim.key)
+                with suppress(FolkmootError):
+                    await withdrawal.wait(min(wait_s, _RELEASE_S))
+        return count
+
+    async def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
+        """Publish a new value for this client's leader. Watchers receive `Proclaimed`.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            NotHeld: This client is not the leader.
+        """
+        holding = held_by_client(self._resource)
+        if holding is None:
+            raise NotHeld(f"no task of this client leads {self!r}")
+        return await Term(holding, self._values).proclaim(value, timeout=timeout)
+
+    async def promote(
+        self, candidate: Candidate[V] | int, *, timeout: Duration | None = None
+    ) -> bool:
+        """Move a candidate to the front of the queue.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
+        """
+        return await self._order(ElectionMachine.promote, candidate, timeout)
+
+    async def transfer_to(
+        self, candidate: Candidate[V] | int, *, timeout: Duration | None = None
+    ) -> bool:
+        """Move a candidate to the front of the queue and ask the leader to step down.
+
+        The candidate is elected once the leader's block has exited, so the two never overlap. This
+        call does not wait for that. Use `evict()` on a leader that does not stop.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            `False` if the candidate is not waiting, otherwise `True`.
+        """
+        return await self._order(ElectionMachine.transfer, candidate, timeout)
+
+    async def evict(
+        self, candidate: Candidate[V] | Leader[V] | int, *, timeout: Duration | None = None
+    ) -> bool:
+        """Remove a leader or waiting candidate immediately.
+
+        An evicted leader keeps running until it is notified, so it can overlap with its successor;
+        only fencing protects against that. Watchers receive `Vacant`.
+
+        Args:
+            candidate: The candidate or its number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the candidate existed.
+        """
+        return await self._order(ElectionMachine.evict, candidate, timeout)
+
+    def watch(
+        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[ElectionChange[V]]:
+        """Watch the leader. Iteration raises `ResourceDeleted` if the election is deleted.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Elected`, `Proclaimed` and `Vacant` events. A
+            `Resync` replaces missed events; its snapshot is the current `Leader` or `None`.
+        """
+        values = self._values
+
+        def leader(fields: Reign | None) -> Leader[V] | None:
+            return None if fields is None else _leader(values, fields)
+
+        changes: dict[str, Callable[[Any, int], ElectionChange[V]]] = {
+            "elected": lambda fields, revision: Elected(_leader(values, fields), revision),
+            "changed": lambda fields, revision: Proclaimed(_leader(values, fields), revision),
+            "vacant": lambda fields, revision: Vacant(fields[0], fields[1], revision),
+        }
+        source = ElectionMachine.leader, changes, leader
+        return self._watch(*source, initial=initial, buffer=buffer)
+
+    def watch_candidates(
+        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[CandidateChange[V]]:
+        """Watch the queue of candidates.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
+            `Resync` replaces missed events; its snapshot is the result of `candidates()`.
+        """
+        values = self._values
+
+        def candidates(found: ElectionState) -> tuple[Candidate[V], ...]:
+            return tuple(_candidate(values, fields) for fields in found["candidates"])
+
+        changes: dict[str, Callable[[Any, int], CandidateChange[V]]] = {
+            "joined": lambda fields, revision: CandidateJoined(
+                _candidate(values, fields), revision
+            ),
+            "left": CandidateLeft,
+        }
+        return self._watch(
+            *(ElectionMachine.describe, changes, candidates),
+            initial=initial,
+            buffer=buffer,
+            key=CANDIDATES,
+        )
+
+    async def _order(
+        self,
+        operation: Operation[int, bool],
+        candidate: Candidate[V] | Leader[V] | int,
+        timeout: Duration | None,
+    ) -> bool:
+        return await self._resource.command(operation, _number(candidate), timeout=timeout)
+
+
+def _is_of_the_loss(error: BaseException | None) -> bool:
+    """Whether what came out of a cancelled function only says that the session was lost."""
+    if isinstance(error, BaseExceptionGroup):
+        return all(_is_of_the_loss(part) for part in error.exceptions)
+    return error is None or (isinstance(error, FolkmootError) and not isinstance(error, UsageError))
+
+
+def _number(candidate: Any) -> int:
+    if isinstance(candidate, Candidate | Leader):
+        return candidate.number
+    return integer(candidate, "candidate", 1)
+
+
+def _encode(values: Values[V], value: V | None) -> bytes:
+    return b"" if value is None else values.encode("", value)
+
+
+def _decode(values: Values[V], data: bytes) -> V | None:
+    return values.decode_among("", data) if data else None
+
+
+def _leader(values: Values[V], fields: Reign) -> Leader[V]:
+    token, value, since, session, client, number = fields
+    return Leader(token, _decode(values, value), since / 1000, session, client, number)
+
+
+def _candidate(values: Values[V], fields: Waiting) -> Candidate[V]:
+    number, value, priority, since, session, client = fields
+    return Candidate(number, _decode(values, value), priority, since / 1000, session, client)

@@ -1,0 +1,271 @@
+"""Registry: which instances of a service are there, where, and whether they are healthy.
+
+WHAT IT PROMISES. An instance is listed from the entry that registers it to the one in which it
+leaves, or its session ends: a process that dies is gone after the session's timeout, 5 s. Where the
+session alone was lost, it is registered again under the next one.
+
+The machine behind it is in `registry_machine.py`.
+"""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import TYPE_CHECKING, Any, Unpack
+
+import attrs
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import BadCommand, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.old_servers import lacks_query
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.coordination._ephemeral_entry import Kept
+from folkmoot.primitives.coordination.registry_machine import RegistryMachine
+from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map_types import Range
+from folkmoot.primitives.maps.map_watch import MapChange, MapSource
+from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch, WatchEvent
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+TURNS_MAX = 1000
+"""For so many services a proxy remembers whose turn it is."""
+
+
+@attrs.frozen
+class Instance:
+    """One instance of a service."""
+
+    address: str
+    metadata: dict[str, Any] = attrs.field(factory=dict)
+    is_healthy: bool = True
+
+
+class Registration(Kept[Instance]):
+    """A registered service instance, returned by `Registry.register()`."""
+
+    async def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:
+        """Set the instance's health. Watchers receive `Changed`.
+
+        Args:
+            is_healthy: Whether clients should use this instance.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        await self._update(lambda old: attrs.evolve(old, is_healthy=is_healthy), timeout)
+
+    async def set_metadata(
+        self, metadata: dict[str, Any], *, timeout: Duration | None = None
+    ) -> None:
+        """Replace the instance's metadata. Watchers receive `Changed`.
+
+        Args:
+            metadata: The new metadata.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        await self._update(lambda old: attrs.evolve(old, metadata=metadata), timeout)
+
+
+@instead(
+    {
+        "with": 'async with registry.register("api", "10.0.0.1:80"):',
+        "async with": 'async with registry.register("api", "10.0.0.1:80"):',
+        "await": 'await registry.instances("api")',
+        "discover": 'await registry.instances("api")',
+    }
+)
+class Registry(Mapped[Instance], Watchable):
+    """A service discovery registry.
+
+    Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
+    registered again if its client opens a new session.
+    """
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        super().__init__(resource, Instance)
+        self._turns: dict[str, int] = {}
+        self._healthy: dict[str, tuple[tuple[int, int], list[Instance]]] = {}
+        """For services in `_turns`: a fingerprint, and the healthy instances that it identifies."""
+
+    def register(
+        self,
+        service: str,
+        address: str,
+        metadata: dict[str, Any] | None = None,
+        *,
+        timeout: Duration | None = None,
+    ) -> Registration:
+        """Register a service instance for the duration of an `async with` block.
+
+        Args:
+            service: The service name.
+            address: The address at which clients reach the instance.
+            metadata: Additional data, such as a version or zone.
+            timeout: Seconds that entering waits for the response. `None` means no limit.
+
+        Returns:
+            An async context manager that yields the registration.
+
+        Raises:
+            UsageError: `service` is empty or not a string.
+        """
+        instance = Instance(address, metadata or {})
+        values = self._map._values  # noqa: SLF001 - of the same kit
+        return Registration(self._resource, values, _prefix(service), instance, timeout)
+
+    async def instances(
+        self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]
+    ) -> list[Instance]:
+        """Return the instances of a service, in a stable order.
+
+        Args:
+            service: The service name.
+            unhealthy: Include unhealthy instances.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return _instances(await self._values_of(service, options), unhealthy=unhealthy)
+
+    async def _values_of(self, service: str, options: ReadOptions) -> list[object]:
+        items = await self._map.items(prefix=_prefix(service), **options)
+        found: list[tuple[str, object]] = [
+            item for item in items if item[0].rpartition("/")[0] == service
+        ]
+        found.sort(key=lambda item: _age(item[0]))
+        return [value for _, value in found]
+
+    async def _candidates(self, service: str, options: ReadOptions) -> list[Instance]:
+        """Return the healthy instances, from the cache if the servers confirm it is current."""
+        _prefix(service)
+        if service not in self._turns:  # an object that picks only once needs only one query
+            return await self.instances(service, **options)
+        left = Deadline(options.get("timeout"))
+        try:
+            fingerprint, _ = await self._read(RegistryMachine.fingerprint, service, **options)
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+            fingerprint = None
+        cached = self._healthy.get(service)
+        if cached is not None and cached[0] == fingerprint:
+            return cached[1]
+        values = await self._values_of(service, {**options, "timeout": left.seconds()})
+        found = _instances(values, unhealthy=False)
+        # If an instance registered between the two queries, the fingerprint returns when it leaves.
+        if fingerprint is not None and fingerprint[0] == len(values) and service in self._turns:
+            self._healthy[service] = fingerprint, found
+        return found
+
+    async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
+        """Choose a healthy instance by round robin, starting at a random one for each object.
+
+        Args:
+            service: The service name.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            An instance, or `None` if the service has no healthy instance.
+        """
+        found = await self._candidates(service, options)
+        if not found:
+            return None
+        last = self._turns.pop(service, None)
+        turn = self._client.random.randrange(len(found)) if last is None else last + 1
+        self._turns[service] = turn
+        if len(self._turns) > TURNS_MAX:
+            oldest = next(iter(self._turns))
+            del self._turns[oldest]
+            self._healthy.pop(oldest, None)
+        return deepcopy(found[turn % len(found)])  # the caller may change its metadata
+
+    async def services(self, **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the sorted names of all services that have an instance.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        names = await self._map.keys(**options)
+        return sorted({name.rpartition("/")[0] for name in names} - {""})
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the map that stores the instances.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)
+
+    def watch(
+        self, service: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[MapChange[Instance]]:
+        """Watch service instances.
+
+        Args:
+            service: The service name. An empty string watches all services.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events, keyed by
+            `"SERVICE/NUMBER"`. A `Resync` replaces missed events; its snapshot is the full set of
+            instances.
+        """
+        if not service:
+            return self._map.watch(initial=initial, buffer=buffer)
+        where = _Service(_prefix(service))
+        source = MapSource(self._resource, where, self._map._values)  # noqa: SLF001 - of the kit
+        return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer)
+
+    def cached(
+        self, service: str = "", *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[Instance]:
+        """Keep a live local copy of the instances, which is read without I/O.
+
+        Args:
+            service: The service name. An empty string includes all services.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block. It has the keys of `watch()`, and
+            includes unhealthy instances.
+        """
+        return MapView(self.watch(service), max_bytes, timeout)
+
+
+class _Service(Range):
+    """The instances of one service: not those of "api/v2" for "api"."""
+
+    def __contains__(self, key: str) -> bool:
+        return key.rpartition("/")[0] + "/" == self.prefix
+
+
+class _ServiceWatch(Watch[MapChange[Instance]]):
+    """A watch of one service. The servers send all that has its prefix."""
+
+    source: MapSource[Instance]
+
+    def take(self, event: WatchEvent) -> None:
+        """Buffer an event, unless it is of another service."""
+        if event.kind == "cleared" or event.payload[0] in self.source.where:
+            super().take(event)
+
+
+def _instances(values: list[object], *, unhealthy: bool) -> list[Instance]:
+    return [one for one in values if isinstance(one, Instance) and (one.is_healthy or unhealthy)]
+
+
+def _prefix(service: object) -> str:
+    if not isinstance(service, str) or not service:
+        raise UsageError(f"service {service!r}: the name must be a non-empty string")
+    return service + "/"
+
+
+def _age(name: str) -> tuple[int, ...]:
+    """Return what sorts instances by the sessions that have registered them."""
+    parts = name.rpartition("/")[2].split(".")
+    return tuple(int(part) if part.isdecimal() else 0 for part in parts)

@@ -1,0 +1,56 @@
+"""The registry's replicated half: a group whose members are called "SERVICE/NUMBER".
+
+Pure: no I/O, no clock, no randomness. `registry.py` is the other half.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from folkmoot.core.state.machine import Context, QueryContext, RestoreContext, query
+from folkmoot.primitives.coordination.group_machine import GroupMachine
+
+
+class RegistryMachine(GroupMachine):
+    """What a group does with such names."""
+
+    type_name = "registry"
+    can_be_tried = True
+    is_proven = True
+
+    def __init__(self, config: Mapping[str, object]) -> None:
+        super().__init__(config)
+        self._fingerprints: dict[str, tuple[int, int]] = {}
+        """By service: the number of instances, and the sum of their versions modulo 2**63."""
+
+    @query
+    def fingerprint(self, context: QueryContext, service: str) -> tuple[int, int]:
+        """Return a pair that identifies the current instances of a service.
+
+        A new version exceeds all earlier ones, so a change that keeps the count raises the sum.
+        """
+        return self._fingerprints.get(service, (0, 0))
+
+    def _put(
+        self, context: Context, key: str, value: bytes, before: bytes | None, ordinal: int = 0
+    ) -> None:
+        self._tally(key, int(before is None), context.index - self._versions.get(key, 0))
+        super()._put(context, key, value, before, ordinal)
+
+    def _remove(self, context: Context, key: str, kind: str) -> None:
+        self._tally(key, -1, -self._versions[key])
+        super()._remove(context, key, kind)
+
+    def _restore_value(self, context: RestoreContext, key: str, value: bytes) -> None:
+        self._tally(key, 1, context.index)
+        super()._restore_value(context, key, value)
+
+    def _supersede_all(self, context: Context) -> None:
+        self._fingerprints = {}
+        super()._supersede_all(context)
+
+    def _tally(self, key: str, count: int, versions: int) -> None:
+        service = key.rpartition("/")[0]
+        old_count, old_versions = self._fingerprints.pop(service, (0, 0))
+        if old_count + count:
+            self._fingerprints[service] = old_count + count, (old_versions + versions) % (1 << 63)

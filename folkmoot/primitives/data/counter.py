@@ -1,0 +1,293 @@
+"""Counter: one integer that many sessions change and wait for.
+
+WHAT IT PROMISES. Each `add` that was answered is in the value exactly once, whatever was lost,
+repeated or resumed in between. The value is an integer of 64 bits, or lies within narrower bounds
+that are fixed when the counter is made: a change that would leave them raises OutOfBounds and
+changes nothing, so `add(-1)` on a counter bounded below by 0 is a correct way to take one of N.
+
+`wait_for` is decided on the servers, in the entry that changes the value: it sees every value that
+the counter ever has, also one that is gone again before this client hears of it.
+
+The machine behind it is in `counter_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Unpack
+
+import attrs
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.base.waiting import Waiting
+from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+__all__ = [
+    "Counted",
+    "Counter",
+    "CounterChange",
+    "CounterDescription",
+    "CounterMachine",
+    "Reading",
+    "Resync",
+]
+
+
+@attrs.frozen
+class Counted:
+    """The counter's value changed."""
+
+    value: int
+    old: int
+    revision: int
+
+
+@attrs.frozen
+class Reading:
+    """A counter value and the revision at which the counter had it."""
+
+    value: int
+    revision: int
+
+
+@attrs.frozen
+class CounterDescription:
+    """The value, bounds, waiters and watchers of a counter."""
+
+    value: int
+    low: int
+    high: int
+    waiting: int
+    waiters: tuple[tuple[int, str, int | None, int | None, float], ...]
+    """`(session ID, client name, at_least, at_most, since)` for the first waiters."""
+    watchers: int
+    watched_by: tuple[tuple[int, str], ...]
+    """`(session ID, client name)` for the first watching sessions."""
+
+
+CounterChange = Counted | Resync[int]
+
+
+@instead(
+    {
+        "await": "await counter.get()",
+        "incr": "await counter.add(1)",
+        "increment": "await counter.add(1)",
+        "decr": "await counter.add(-1)",
+        "decrement": "await counter.add(-1)",
+        "value": "await counter.get()",
+        "reset": "await counter.set(0)",
+        "inc": "await counter.add(1)",
+        "dec": "await counter.add(-1)",
+        "+=": "await counter.add(1)",
+        "-=": "await counter.add(-1)",
+    }
+)
+class Counter(Waiting, Watchable):
+    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
+
+    _waits_by = ("wait_for",)
+
+    @staticmethod
+    def configuration(bounds: tuple[int | None, int | None] | None = None) -> dict[str, int]:
+        """Return what a counter with these bounds (None: that of 64 bits) is made with."""
+        try:
+            low, high = bounds or (None, None)
+        except (TypeError, ValueError):
+            text = f"bounds={bounds!r}: expected (lowest, highest), with None for no bound"
+            raise ConfigError(text) from None
+        config = {"low": low, "high": high}
+        CounterMachine({name: bound for name, bound in config.items() if bound is not None})
+        return {name: bound for name, bound in config.items() if bound is not None}
+
+    @property
+    def revision(self) -> int:
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
+        return self._revision
+
+    async def get(self, **options: Unpack[ReadOptions]) -> int:
+        """Return the current value.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        value, _ = await self._read(CounterMachine.get, **options)
+        return value
+
+    async def add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
+        """Add to the counter atomically.
+
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
+        value, revision = await self._write(CounterMachine.add, integer(n, "n"), **options)
+        self._revision = max(self._revision, revision)
+        return value
+
+    async def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
+        """Add to the counter atomically.
+
+        Args:
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
+        return await self.add(n, **options) - n
+
+    async def set(self, value: int, **options: Unpack[WriteOptions]) -> int:
+        """Set the value.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
+        revision = await self._write(CounterMachine.set, integer(value, "value"), **options)
+        self._revision = max(self._revision, revision)
+        return revision
+
+    async def compare_and_set(
+        self, expected: int, value: int, **options: Unpack[WriteOptions]
+    ) -> bool:
+        """Set the value only if it currently equals `expected`.
+
+        Args:
+            expected: The value to compare with.
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was set.
+
+        Raises:
+            OutOfBounds: The new value would be outside the counter's bounds.
+        """
+        args = integer(expected, "expected"), integer(value, "value")
+        revision = await self._write(CounterMachine.compare_and_set, *args, **options)
+        self._revision = max(self._revision, revision or 0)
+        return revision is not None
+
+    async def wait_for(
+        self,
+        *,
+        at_least: int | None = None,
+        at_most: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Reading:
+        """Wait until the value is within a range.
+
+        The servers check every change, so even a brief match counts. The wait continues after
+        session expiry, but can miss a match between the two sessions.
+
+        Args:
+            at_least: The inclusive lower bound.
+            at_most: The inclusive upper bound.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value and its revision.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            OutOfBounds: The counter can never have such a value.
+            UsageError: Neither bound was given.
+        """
+        if at_least is None and at_most is None:
+            raise UsageError(f"{self!r}: wait_for() needs at_least= or at_most=")
+        # The machine would replace None with the current bound, which configure() can widen.
+        low = INT_MIN if at_least is None else integer(at_least, "at_least")
+        high = INT_MAX if at_most is None else integer(at_most, "at_most")
+        wanted = f"at_least={at_least}, at_most={at_most}"
+        found = await self._wait(
+            *(CounterMachine.wait_for, low, high), timeout=timeout, wanted=wanted, again=(low, high)
+        )
+        return Reading(*found)
+
+    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[CounterChange]:
+        """Watch the value. Iteration raises `ResourceDeleted` if the counter is deleted.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Counted` events. A `Resync` replaces missed
+            events; its snapshot is the current value.
+        """
+        changes = {"changed": lambda payload, revision: Counted(payload[0], payload[1], revision)}
+        return self._watch(CounterMachine.get, changes, initial=initial, buffer=buffer)
+
+    async def configure(
+        self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None
+    ) -> None:
+        """Change the bounds for all clients, until the counter is deleted.
+
+        The value is kept. Waiters continue, even if the new bounds exclude their range.
+
+        Args:
+            bounds: The lowest and highest value. `None` removes one bound, or both.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            OutOfBounds: The current value is outside the new bounds. Nothing changes.
+        """
+        changes = {"low": None, "high": None, **self.configuration(bounds)}
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `bounds`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        return {"bounds": (config.get("low"), config.get("high"))}
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> CounterDescription:
+        """Return the counter's value, bounds, waiters and watchers.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(CounterMachine.describe, **options)
+        return CounterDescription(
+            value=found["value"],
+            low=found["low"],
+            high=found["high"],
+            waiting=found["waiting"],
+            waiters=tuple(
+                (
+                    session,
+                    name,
+                    None if low == INT_MIN else low,
+                    None if high == INT_MAX else high,
+                    since / 1000,
+                )
+                for session, name, low, high, since in found["waiters"]
+            ),
+            watchers=found["watchers"],
+            watched_by=tuple((session, name) for session, name in found["watched_by"]),
+        )

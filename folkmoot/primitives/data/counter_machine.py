@@ -1,0 +1,214 @@
+"""The counter's replicated half: one integer within bounds, and who waits for it.
+
+Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `counter.py` is the other half,
+and says what a user may rely on.
+
+    commands   add(n) -> [value, revision]     set(value) -> revision
+               compare_and_set(expected, value) -> revision, or nil where it was another value
+               wait_for(request, at least, at most) -> [value, revision], or nil where it waits
+               withdraw(request)     (un)subscribe
+    queries    get()   describe()
+    events     changed [value, old value]     to each subscriber, also for its own changes
+               done, as `_waiting_machine.py` has it, to who waited; its answer is the value
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import islice
+from typing import Annotated, Any, ClassVar, Self, TypedDict
+
+from folkmoot.core.errors import ConfigError, OutOfBounds
+from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
+from folkmoot.core.state.signature import Between, Request
+from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
+from folkmoot.primitives.base.waiting_machine import LISTED_MAX, WaitingMachine
+from folkmoot.primitives.watching.range_waiters import RangeWaiter, Waiters
+
+INT_MIN = -(1 << 63)
+INT_MAX = (1 << 63) - 1
+Integer = Annotated[int, Between(INT_MIN, INT_MAX)]
+
+
+class CounterState(TypedDict):
+    """The answer of a counter's `describe`."""
+
+    value: int
+    low: int
+    high: int
+    waiting: int
+    waiters: list[tuple[int, str, int | None, int | None, int]]
+    """Of the first waiters, in order: session, client's name, at least, at most, ms since."""
+    watchers: int
+    watched_by: list[tuple[int, str]]
+    """Of the first: session, client's name."""
+
+
+class CounterMachine(WaitingMachine, ConfigurableMachine):
+    """One integer within bounds, and who waits for it to lie in which range.
+
+    - low <= value <= high, always.
+    - No waiter is satisfied by the present value: it leaves in the entry that satisfies it.
+    """
+
+    type_name = "counter"
+    can_be_tried = True
+    configuration: ClassVar[Mapping[str, Any]] = {"low": Integer, "high": Integer}
+
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        super().__init__(config)
+        self._low: int = config.get("low", INT_MIN)
+        self._high: int = config.get("high", INT_MAX)
+        if self._low > self._high:
+            raise ConfigError(f"bounds ({self._low}, {self._high}): the lower one comes first")
+        self._initial: int = min(max(0, self._low), self._high)
+        self._value: int = self._initial
+        self._waits: Waiters = Waiters(self._low, self._high)
+
+    @command
+    def add(self, context: Context, n: int) -> tuple[int, int]:
+        """Add `n`. Returns (new value, revision)."""
+        self._change(context, self._value + n)
+        return self._value, context.index
+
+    @command
+    def set(self, context: Context, value: int) -> int:
+        """Set the value. Returns the revision."""
+        self._change(context, value)
+        return context.index
+
+    @command
+    def compare_and_set(self, context: Context, expected: int, value: int) -> int | None:
+        """Set the value if it is `expected`. Returns the revision, or None where it is not."""
+        if self._value != expected:
+            return None
+        self._change(context, value)
+        return context.index
+
+    @command
+    @needs("read")
+    def wait_for(
+        self, context: Context, request: Request, at_least: int | None, at_most: int | None
+    ) -> tuple[int, int] | None:
+        """Wait for a value between the two. Returns (value, revision) where it is so now.
+
+        Else it returns None, and "done" follows, unless `withdraw` names the request first.
+        """
+        low = self._low if at_least is None else at_least
+        high = self._high if at_most is None else at_most
+        if max(low, self._low) > min(high, self._high):
+            raise OutOfBounds(
+                f"no value lies between {low} and {high} and within {self._low} to {self._high}"
+            )
+        self._waits.check_new(context.session, request)
+        if low <= self._value <= high:
+            return self.answer_now(context, request, self._value)
+        waiter = RangeWaiter(context.session, request, low, high, context.time)
+        self._waits.check_room()
+        self._waits.check_range(waiter)
+        context.accept()
+        self._waits.add(context.session, request, waiter)
+        return None
+
+    @query
+    def get(self, context: QueryContext) -> int:
+        """Return the value."""
+        return self._value
+
+    @query
+    def describe(self, context: QueryContext) -> CounterState:
+        """Return the value, its bounds, who waits for it, in order, and who watches it."""
+        name = context.client_name
+        waiters = islice(self._waits.all.values(), LISTED_MAX)
+        watchers = self._subscriptions.everybody()
+        return {
+            "value": self._value,
+            "low": self._low,
+            "high": self._high,
+            "waiting": len(self._waits),
+            "waiters": [
+                (
+                    waiter.session,
+                    name(waiter.session),
+                    None if waiter.at_least in (self._low, INT_MIN) else waiter.at_least,
+                    None if waiter.at_most in (self._high, INT_MAX) else waiter.at_most,
+                    context.time - waiter.since,
+                )
+                for waiter in waiters
+            ],
+            "watchers": len(watchers),
+            "watched_by": [(one, name(one)) for one in watchers[:LISTED_MAX]],
+        }
+
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        bounds = ("low", self._low, INT_MIN), ("high", self._high, INT_MAX)
+        return {name: bound for name, bound, default in bounds if bound != default}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._low, self._high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        self._waits.set_bounds(self._low, self._high)
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Set bounds that include the value. Waiters keep their ranges."""
+        config = self.folkmoot_validate(CounterMachine, changes)
+        low, high = config.get("low", INT_MIN), config.get("high", INT_MAX)
+        if not low <= self._value <= high:
+            raise OutOfBounds(
+                f"the value {self._value} is outside the new bounds {low} to {high}: "
+                "change the value first, or choose bounds that include it",
+                self._value,
+            )
+        context.accept()
+        context.worked(len(self._waits))
+        self.folkmoot_load_config(config)
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the value and its bounds."""
+        empty._low, empty._high = self._low, self._high
+        empty._value = self._value
+        return all(name in ("add", "set", "compare_and_set") for name, _ in commands)
+
+    @property
+    def stays_until(self) -> int:
+        """For ever, if it has bounds: a client that names none would make it anew without them."""
+        return 0 if (self._low, self._high) == (INT_MIN, INT_MAX) else INT_MAX
+
+    def is_empty(self) -> bool:
+        """Say whether the counter has its first value, and nobody waits."""
+        if self.folkmoot_is_configured:
+            return False
+        return self._value == self._initial and not self._waits
+
+    def snapshot(self) -> Any:
+        """Return the state, including configured settings."""
+        return self.folkmoot_wrap(super().snapshot())
+
+    def restore(self, data: Any) -> None:
+        """Load a snapshot."""
+        super().restore(self.folkmoot_unwrap(data))
+
+    def state(self) -> Any:
+        """Return the value, and the waiters in their order."""
+        return [self._value, self._waits.snapshot()]
+
+    def load(self, data: Any) -> None:
+        """Take what `state` gave."""
+        self._value, waiters = data
+        for fields in waiters:
+            self._waits.add(fields[0], fields[1], RangeWaiter(*fields))
+
+    def _change(self, context: Context, value: int) -> None:
+        if not self._low <= value <= self._high:
+            raise OutOfBounds(
+                f"{value} is not within {self._low} to {self._high}: it stays {self._value}",
+                self._value,
+            )
+        context.accept()
+        old, self._value = self._value, value
+        if value == old:
+            return
+        self.tell(context, "changed", [value, old])
+        for waiter in self._waits.take(value):
+            self.answer(context, waiter.session, waiter.request, value)

@@ -1,0 +1,93 @@
+"""IdGenerator: numbers that no two clients ever get.
+
+The machine behind it is in `id_generator_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Unpack
+
+import anyio
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import integer
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.data.counter import Counter
+from folkmoot.primitives.data.id_generator_machine import BLOCK_MAX
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@instead({"with": "await ids.next()", "await": "await ids.next()", "for": "await ids.next()"})
+class IdGenerator(Proxy):
+    """A generator of integer IDs that are unique across all clients.
+
+    Create one with `cluster.id_generator(name)` and keep the object: it caches a block of IDs and
+    returns them in increasing order. Unused blocks, failed requests and restores from backup leave
+    gaps.
+    """
+
+    def __init__(self, resource: ResourceHandle, *, block: int = 1) -> None:
+        super().__init__(resource)
+        self._counter = Counter(resource)
+        self._block = integer(block, "block", 1)
+        self._left = range(0)
+        self._fetching = anyio.Lock()
+
+    async def next(self, **options: Unpack[WriteOptions]) -> int:
+        """Return the next ID, reserving a new block if necessary.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            UsageError: It was called in a transaction.
+        """
+        self._client.check_alone(f"next() of {self!r}")
+        if not self._left:
+            await self._fetch(options)
+        first, self._left = self._left[0], self._left[1:]
+        return first
+
+    async def _fetch(self, options: WriteOptions) -> None:
+        """See to it that an id is left. One at a time, or those of a later block came first."""
+        budget = Deadline(options.get("timeout"))
+        with budget.limit(f"{self!r}: no id was asked for within the timeout", self._client):
+            await self._fetching.acquire()
+        try:
+            if not self._left:
+                rest: WriteOptions = {**options, "timeout": budget.seconds()}
+                self._left = await self.block(self._block, **rest)
+        finally:
+            self._fetching.release()
+
+    async def block(self, size: int, **options: Unpack[WriteOptions]) -> range:
+        """Reserve consecutive IDs.
+
+        Args:
+            size: Number of IDs.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The range of reserved IDs.
+
+        Raises:
+            UsageError: `size` is below 1 or above the maximum block size.
+        """
+        size = integer(size, "size", 1)
+        if size > BLOCK_MAX:
+            raise UsageError(f"block({size}): the maximum block size is {BLOCK_MAX}")
+        last = await self._counter.add(size, **options)
+        return range(last - size + 1, last + 1)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return a `CounterDescription` whose `value` is the last reserved ID.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._counter.describe(**options)

@@ -1,0 +1,265 @@
+"""MultiMap: keys that have any number of values, each at most once.
+
+What a map promises holds for each pair of a key and a value: see `map.py`. On the servers a pair is
+a key "key\\0digest of the value", so to add one costs the same however many there are.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any, Generic, TypeVar, Unpack
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import BadCommand, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.old_servers import lacks_query
+from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
+from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map_watch import MapChange
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+
+V = TypeVar("V")
+_BETWEEN = "\0"
+
+
+@instead(
+    {
+        "x[key]": "await m.get(key)",
+        "x[key] =": "await m.put(key, value)",
+        "in": "await m.contains(key, value)",
+        "len": "await m.size()",
+        "add": "await m.put(key, value)",
+        "set": "await m.put(key, value)",
+    }
+)
+class MultiMap(Mapped[V], Watchable, Generic[V]):
+    """A map from string keys to sets of values.
+
+    Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
+    same for all clients.
+
+    A value is identified by a digest of its non-default fields. You can add fields with constant or
+    empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
+    older values.
+    """
+
+    async def put(
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        owned: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Add a value to a key. An existing pair keeps its TTL and owner.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            owned: Remove the new pair when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair is new.
+        """
+        pair = self._pair(key, value)
+        return (
+            await self._map.create(
+                pair, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+            )
+            is not None
+        )
+
+    async def touch(
+        self,
+        key: str,
+        value: V,
+        ttl: Duration | None = None,
+        *,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove a pair's expiry without notifying watchers.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            ttl: Seconds until the pair expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair exists. An absent pair is not added.
+        """
+        pair = self._pair(key, value)
+        return await self._map.touch(pair, ttl=ttl, expires_at=expires_at, **options) is not None
+
+    async def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
+        """Remove one value from a key.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the pair existed.
+        """
+        return await self._map.delete(self._pair(key, value), **options) is not None
+
+    async def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
+        """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
+
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of values removed.
+        """
+        return await self._map.delete_prefix(_checked(key) + _BETWEEN, **options)
+
+    async def clear(self, **options: Unpack[WriteOptions]) -> None:
+        """Remove all keys and values.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
+        await self._map.clear(**options)
+
+    async def get(self, key: str, **options: Unpack[ReadOptions]) -> list[V]:
+        """Return a key's values, or an empty list if it has none.
+
+        Args:
+            key: The key, a string without NUL characters.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.values(prefix=_checked(key) + _BETWEEN, **options)
+
+    async def contains(self, key: str, value: V, **options: Unpack[ReadOptions]) -> bool:
+        """Return whether a key has the given value.
+
+        Args:
+            key: The key, a string without NUL characters.
+            value: The value.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        codec, left = self._resource.target.codec, Deadline(options.get("timeout"))
+        while True:
+            assumed = codec.followed
+            found = await self._map.contains(self._pair(key, value), **options)
+            if codec.followed == assumed:  # otherwise the digest was that of another encoding
+                return found
+            options["timeout"] = left.seconds()
+
+    async def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the sorted keys that have at least one value.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        left = Deadline(options.get("timeout"))
+        try:
+            if (keys := await self._distinct_keys(prefix, left, options)) is not None:
+                return keys
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+        options["timeout"] = left.seconds()
+        pairs = await self._map.keys(prefix=prefix, **options)
+        return list(dict.fromkeys(pair.partition(_BETWEEN)[0] for pair in pairs))
+
+    async def items(
+        self, *, prefix: str = "", **options: Unpack[ReadOptions]
+    ) -> dict[str, list[V]]:
+        """Return each key's list of values, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found: dict[str, list[V]] = {}
+        for pair, value in await self._map.items(prefix=prefix, **options):
+            found.setdefault(pair.partition(_BETWEEN)[0], []).append(value)
+        return found
+
+    async def size(self, **options: Unpack[ReadOptions]) -> int:
+        """Return the total number of key-value pairs.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.size(**options)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)
+
+    def watch(
+        self, *, key: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[MapChange[V]]:
+        """Watch values being added and removed.
+
+        Each event's `key` consists of the key, a NUL character and the value's digest.
+
+        Args:
+            key: The key to watch. `None` watches all keys.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
+            replaces missed events; its snapshot is a dict with keys of that form.
+        """
+        prefix = None if key is None else _checked(key) + _BETWEEN
+        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+
+    async def _distinct_keys(
+        self, prefix: str, left: Deadline, options: ReadOptions
+    ) -> list[str] | None:
+        """List the keys alone. Return `None` if their pages are not of a single revision."""
+        query = MultiMapMachine.distinct_keys
+        (keys, start), first = await self._read(query, prefix, "", **options)
+        while start is not None:
+            options["timeout"] = left.seconds()
+            (page, start), revision = await self._read(query, prefix, start, **options)
+            if revision != first:
+                return None
+            keys += page
+        return keys
+
+    def _pair(self, key: str, value: V) -> str:
+        values = self._map._values  # noqa: SLF001 - of the same kit
+        values._derive_key = _with_digest  # noqa: SLF001 - of the same kit
+        return pair_key(key, values.essence(values.encode(key, value)))
+
+
+def pair_key(key: str, essence: bytes) -> str:
+    """Return the stored key of a pair, given the canonical bytes of its value."""
+    digest = hashlib.blake2b(essence, digest_size=16).hexdigest()
+    return f"{_checked(key)}{_BETWEEN}{digest}"
+
+
+def _with_digest(pair: str, essence: bytes) -> str:
+    """Return a stored key with the digest of another encoding of its value."""
+    return pair_key(pair.partition(_BETWEEN)[0], essence)
+
+
+def _checked(key: object) -> str:
+    """Return the key. Raises UsageError where it cannot be one."""
+    if not isinstance(key, str) or _BETWEEN in key:
+        raise UsageError(f"key {key!r}: expected a string without '\\0'")
+    return str.__str__(key)  # an enum member would format as its name

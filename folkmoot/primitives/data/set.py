@@ -1,0 +1,203 @@
+"""Set: texts, each at most once, in order, perhaps with a time to live, and with watches.
+
+What a map promises for its keys holds for the elements: see `map.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, Unpack
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map_machine import KEEP
+from folkmoot.primitives.maps.map_watch import MapChange
+from folkmoot.primitives.maps.views import VIEW_BYTES, SetView
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@instead(
+    {
+        "in": "await s.contains(element)",
+        "for": "for element in await s.elements():",
+        "async for": "async with s.watch() as changes:",
+        "len": "await s.size()",
+        "remove": "await s.discard(element)",
+        "update": "await s.add_many(elements)",
+    }
+)
+class Set(Mapped[bytes], Watchable):
+    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        super().__init__(resource, bytes, codec="bytes")
+
+    async def add(
+        self,
+        element: str,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        owned: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Add an element. An existing element keeps its TTL and owner.
+
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            owned: Remove the new element when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is new.
+        """
+        found = await self._map.create(
+            element, b"", ttl=ttl, expires_at=expires_at, owned=owned, **options
+        )
+        return found is not None
+
+    async def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
+        """Add several elements atomically.
+
+        Existing elements keep their TTLs. Watchers receive `Changed` for those too.
+
+        Args:
+            elements: The elements to add.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            BadCommand: A session owns one of the elements. Use `add()` for it.
+            TooLarge: The elements do not fit in one request.
+        """
+        if isinstance(elements, str):
+            raise UsageError(f"add_many({elements!r}): give a list of strings, or use add()")
+        values = dict.fromkeys(elements, b"")
+        await self._map._set_many(values, KEEP, **options)  # noqa: SLF001 - of the same kit
+
+    async def touch(
+        self,
+        element: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Replace or remove an element's expiry without notifying watchers.
+
+        Args:
+            element: The element.
+            ttl: Seconds until the element expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the element is present. An absent element is not added.
+        """
+        return await self._map.touch(element, ttl=ttl, expires_at=expires_at, **options) is not None
+
+    async def discard(self, element: str, **options: Unpack[WriteOptions]) -> bool:
+        """Remove an element if it is present.
+
+        Args:
+            element: The element.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was present.
+        """
+        return await self._map.delete(element, **options) is not None
+
+    async def clear(self, **options: Unpack[WriteOptions]) -> None:
+        """Remove all elements.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
+        await self._map.clear(**options)
+
+    async def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
+        """Return whether an element is present.
+
+        Args:
+            element: The element.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.contains(element, **options)
+
+    async def size(self, **options: Unpack[ReadOptions]) -> int:
+        """Return the number of elements.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.size(**options)
+
+    async def elements(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> list[str]:
+        """Return elements in sorted order, as of a single revision.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            start: The inclusive lower bound.
+            stop: The exclusive upper bound.
+            limit: Maximum number of elements.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.keys(prefix=prefix, start=start, stop=stop, limit=limit, **options)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)
+
+    def watch(
+        self, *, prefix: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[MapChange[bytes]]:
+        """Watch elements being added and removed.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
+        """
+        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> SetView:
+        """Keep a live local copy of the set, which is read without I/O.
+
+        Args:
+            prefix: Include only elements that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return SetView(self.watch(prefix=prefix), max_bytes, timeout)

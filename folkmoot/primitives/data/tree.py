@@ -1,0 +1,303 @@
+"""Tree: values at paths, "/services/web/3", each with its children, as files are in directories.
+
+WHAT IT PROMISES. No node lacks its parent. A node that a session owns goes with it, and has no
+children. All that a map promises for a key holds for a node: see `map.py`.
+
+The machine behind it is in `tree_machine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
+from folkmoot.core.types import Consistency, integer
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
+from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map_listing import EVENTS
+from folkmoot.primitives.maps.map_machine import MINE, NOBODY
+from folkmoot.primitives.maps.map_types import Entry
+from folkmoot.primitives.maps.map_watch import MapChange
+from folkmoot.primitives.values.encoding import Encoded
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.subscription_table import EVERYTHING
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+
+
+@instead(
+    {
+        "x[key]": "await tree.get(path)",
+        "x[key] =": "await tree.set(path, value)",
+        "in": "await tree.contains(path)",
+        "for": "for name in await tree.children(path):",
+        "exists": "await tree.contains(path)",
+        "get_children": "await tree.children(path)",
+        "ensure_path": "await tree.create(path, value, parents=True)",
+    }
+)
+class Tree(Mapped[V], Watchable, Generic[V]):
+    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
+
+    async def create(
+        self,
+        path: str,
+        value: V,
+        *,
+        owned: bool = False,
+        parents: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Create a node if it does not exist. Watchers receive `Changed`.
+
+        Creating parents is not atomic. If a later step fails, they remain and the error's `applied`
+        is `"maybe"`.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            owned: Remove the node when this client's session ends. It cannot have children.
+            parents: Create missing ancestors with the value `None`, or with `value` if the tree's
+                type does not allow `None`.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node was created.
+
+        Raises:
+            ConditionFailed: The parent is missing, or is owned by a session.
+        """
+        data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
+        owner = MINE if owned else NOBODY
+        if parents:
+            revision = await self._grow_with_parents(path, data, owner, options)
+        else:
+            revision = await self._write(TreeMachine.grow, path, data, owner, **options)
+        self._revision = max(self._revision, revision or 0)
+        return revision is not None
+
+    async def _grow_with_parents(
+        self, path: str, data: bytes, owner: int, options: WriteOptions
+    ) -> int | None:
+        """Make each node from the top down, and start over if a client deletes one meanwhile."""
+        self._client.check_alone(f"create(parents=True) of {self!r}")
+        budget, names = Deadline(options.get("timeout")), path.split("/")
+        values = self._map._values  # noqa: SLF001 - of the same kit
+        made, leaf, empty = "", Encoded(values, data), Encoded(values, self._nothing(data))
+
+        async def grow(node: str, value: Encoded, owned_by: int) -> int | None:
+            rest: WriteOptions = {**options, "timeout": budget.seconds()}
+            return await self._write(TreeMachine.grow, node, value.to_send(), owned_by, **rest)
+
+        if len(path.encode(errors="replace")) > self._client.limits.key_bytes_max:
+            return await grow(path, leaf, owner)  # the servers refuse it, so create no parents
+        while True:
+            try:
+                for depth in range(2, len(names)):
+                    parent = "/".join(names[:depth])
+                    if revision := await grow(parent, empty, NOBODY):
+                        made, self._revision = parent, max(self._revision, revision)
+                return await grow(path, leaf, owner)
+            except FolkmootError as error:
+                if isinstance(error, ConditionFailed) and str(error).endswith(NO_PARENT_ENDING):
+                    continue
+                if made:
+                    raise partly_done(error, f"parents down to {made!r} were made") from error
+                raise
+
+    def _nothing(self, data: bytes) -> bytes:
+        """Return None as it is written; `data` where values of this type cannot be None."""
+        none: Any = None
+        with suppress(Exception):
+            return self._map._values.encode("", none)  # noqa: SLF001 - of the same kit
+        return data
+
+    async def set(
+        self, path: str, value: V, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+    ) -> bool:
+        """Change the value of an existing node.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            value: The node's value.
+            if_version: Write only if the node has this version.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the node exists.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
+        """
+        if if_version is None:
+            return await self._map.replace(_checked(path), value, **options) is not None
+        version = integer(if_version, "if_version", 1)
+        await self._map.set(_checked(path), value, if_version=version, **options)
+        return True
+
+    async def delete(
+        self, path: str, *, recursive: bool = False, **options: Unpack[WriteOptions]
+    ) -> int:
+        """Delete a node.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            recursive: Also delete its descendants.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of nodes deleted.
+
+        Raises:
+            ConditionFailed: The node has children and `recursive` is false.
+        """
+        found = await self._write(TreeMachine.cut, _checked(path), recursive, **options)
+        revision, count = found or (0, 0)
+        self._revision = max(self._revision, revision)
+        return count
+
+    async def get(self, path: str, **options: Unpack[ReadOptions]) -> V | None:
+        """Return a node's value, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        return await self._map.get(_checked(path), **options)
+
+    async def entry(self, path: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
+        """Return a node's value and version, or `None` if the node does not exist.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        return await self._map.entry(_checked(path), **options)
+
+    async def contains(self, path: str, **options: Unpack[ReadOptions]) -> bool:
+        """Return whether a node exists.
+
+        Args:
+            path: An absolute path such as `"/a/b"`, without a trailing slash.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.contains(_checked(path), **options)
+
+    async def children(self, path: str = "", **options: Unpack[ReadOptions]) -> list[str]:
+        """Return the sorted names of a node's children, as of a single revision.
+
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        where, left = _checked(path) if path else "", Deadline(options.get("timeout"))
+        (names, after), _ = await self._read(TreeMachine.children, where, "", **options)
+        if not after:
+            return names
+        listing = _Children(self._resource, where)
+        with left.limit(f"{self!r} was not listed within the timeout", self._client):
+            async with Watch(self._resource, listing, initial=True) as reading:
+                return await anext(reading)
+
+    async def items(self, path: str = "", **options: Unpack[ReadOptions]) -> list[tuple[str, V]]:
+        """Return `(path, value)` for every descendant of a node, as of a single revision.
+
+        Args:
+            path: The parent's path. An empty string means the root.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        below = (_checked(path) if path else "") + "/"
+        return await self._map.items(prefix=below, **options)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)
+
+    def watch(
+        self, path: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+    ) -> Watch[MapChange[V]]:
+        """Watch all descendants of a node.
+
+        Args:
+            path: The parent's path. An empty string means the root.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
+            the path. A `Resync` replaces missed events; its snapshot is a dict keyed by path.
+        """
+        below = (_checked(path) if path else "") + "/"
+        return self._map.watch(prefix=below, initial=initial, buffer=buffer)
+
+
+class _Children:
+    """The children of a node, to be read once, page by page, as `map_listing.py` reads keys.
+
+    What happens meanwhile is applied to what was read. So each name is as of the last page: it was
+    there all the time, and in its page, or its last event has said so.
+    """
+
+    events: Mapping[str, bool] = EVENTS
+    filter = EVERYTHING
+
+    def __init__(self, resource: ResourceHandle, path: str) -> None:
+        self._resource = resource
+        self._path = path
+
+    def change(self, event: WatchEvent) -> list[str]:
+        """Never called: a listing is over once the state has been read."""
+        raise NotImplementedError(f"a listing was asked what {event} means")
+
+    async def present(self, since: int, backlog: WatchBacklog) -> list[str]:
+        """Read the names at one index >= `since`."""
+        found, after = set[str](), ""
+        while True:
+            (names, after), since = await self._resource.query(
+                TreeMachine.children,
+                *(self._path, after),
+                consistency=Consistency.SEQUENTIAL,
+                at_least=since,
+            )
+            for event in backlog.take_until(since):
+                if event.kind == "cleared":
+                    found.clear()
+                    continue
+                parent, _, name = event.payload[0].rpartition("/")
+                if parent == self._path:
+                    (found.add if event.kind == "set" else found.discard)(name)
+            found.update(names)
+            if not after:
+                return sorted(found)
+
+
+def _checked(path: object) -> str:
+    """Return the path. Raises UsageError where it cannot be one."""
+    if path == "/":
+        raise UsageError('path "/": the root is not a node; list its children with children()')
+    if not isinstance(path, str) or path[:1] != "/" or "" in path.split("/")[1:]:
+        raise UsageError(f'path {path!r}: write "/a/b", with no "/" at the end')
+    return path

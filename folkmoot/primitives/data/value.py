@@ -1,0 +1,210 @@
+"""Value: one value, with a version, perhaps a time to live, and watches.
+
+What a map promises for a key holds for it: see `map.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar, Unpack
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map import MODIFY_ATTEMPTS, Deletion
+from folkmoot.primitives.maps.map_types import Entry
+from folkmoot.primitives.maps.map_watch import MapChange
+from folkmoot.primitives.maps.views import VIEW_BYTES, ValueView
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+
+V = TypeVar("V")
+
+
+@instead(
+    {
+        "with": "await value.get()",
+        "await": "await value.get()",
+        "value": "await value.get()",
+        "compare_and_set": "await value.replace(new, if_value=old)",
+    }
+)
+class Value(Mapped[V], Watchable, Generic[V]):
+    """A single versioned value with an optional TTL. Create one with `cluster.value(name)`."""
+
+    async def get(self, **options: Unpack[ReadOptions]) -> V | None:
+        """Return the value, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        return await self._map.get("", **options)
+
+    async def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
+        """Return the value with its version and TTL, or `None` if it is unset.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        return await self._map.entry("", **options)
+
+    async def set(
+        self,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        if_version: int | None = None,
+        owned: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Set the value.
+
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            if_version: Write only if this is the current version. 0 requires the value to be unset.
+            owned: Delete the value when this client's session ends.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, which is the new version.
+
+        Raises:
+            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
+                the value.
+        """
+        return await self._map.set(
+            "", value, ttl=ttl, expires_at=expires_at, if_version=if_version, owned=owned, **options
+        )
+
+    async def get_and_set(
+        self,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> V | None:
+        """Swap the value atomically.
+
+        Args:
+            value: The new value.
+            ttl: Seconds until the value expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value, or `None` if it was unset.
+        """
+        return await self._map.get_and_set("", value, ttl=ttl, expires_at=expires_at, **options)
+
+    async def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
+        """Set the value only if it is unset.
+
+        Args:
+            value: The new value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
+        """
+        return await self._map.create("", value, **options) is not None
+
+    async def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
+        """Compare and swap the value. See `Map.replace()` for how values are compared.
+
+        Args:
+            value: The new value.
+            if_value: The expected current value.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the value was written.
+        """
+        return await self._map.replace("", value, if_value=if_value, **options) is not None
+
+    async def modify(
+        self,
+        function: Callable[[V | None], V | Deletion],
+        *,
+        attempts: int = MODIFY_ATTEMPTS,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+        keep_unknown: bool = False,
+    ) -> V | None:
+        """Update the value with a function, retrying on conflict. See `Map.modify()`.
+
+        Args:
+            function: Takes the current value or `None`, and returns the new value or `DELETE`.
+            attempts: Maximum number of attempts.
+            fence: A grant that must still be held when the write is applied.
+            timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
+
+        Returns:
+            The new value, or `None` if it was deleted.
+
+        Raises:
+            ConditionFailed: Every attempt conflicted with another writer.
+        """
+        return await self._map.modify(
+            "", function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
+        )
+
+    async def delete(self, **options: Unpack[WriteOptions]) -> bool:
+        """Delete the value.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether it was set.
+        """
+        return await self._map.delete("", **options) is not None
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> Any:
+        """Return the `MapDescription` of the underlying map.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._map.describe(**options)
+
+    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
+        """Watch the value.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events with an empty
+            `key`. A `Resync` replaces missed events; its snapshot is `{"": value}`, or `{}` if the
+            value is unset.
+        """
+        return self._map.watch(key="", initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> ValueView[V]:
+        """Keep a live local copy of the value, which is read without I/O.
+
+        Args:
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return ValueView(self.watch(), max_bytes, timeout)

@@ -1,0 +1,292 @@
+"""Lock: one holder at a time, first come, first served, with a fencing token.
+
+WHAT IT PROMISES. At any index of the log at most one grant holds. It ends by release, by an
+operator's force, or with its session, and in that same entry the next in the queue has it: a
+hand-off is one entry, or some more behind a session that had thousands of locks. Waiting is part of
+the replicated state, so a wait has a place, is listed, and is withdrawn by cancellation, by its
+timeout (on log time), or with its session.
+
+GUARDED CODE. The body of `async with` is cancelled before the cluster can grant the lock to another
+session; then LockLost is raised. So it either held throughout or raises.
+
+WHAT IT DOES NOT. Without its fencing token a lock is ADVISORY: a process can be paused between its
+last look at the lock and its write elsewhere, and what it has sent cannot be called back. Pass the
+token on, and let the receiver refuse smaller ones. This toolkit's own writes do so for
+`fence=grant`. Threads, and loops that never await, have to ask `held.check()`.
+
+The machine behind it is in `lock_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal, Unpack
+
+import attrs
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.locking.lock_machine import LockMachine, LockState
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+
+@attrs.frozen
+class LockDescription:
+    """The holder and waiters of a lock."""
+
+    holder: Party | None
+    waiters: tuple[Party, ...]
+    """The first waiters, in queue order. Long queues are truncated."""
+    waiting: int
+    """Total number of waiters."""
+    lock_delay: float
+    """Configured delay after a holder is lost, in seconds."""
+    delayed: float
+    """Seconds of log time left in the current lock delay, or 0."""
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+
+@attrs.frozen
+class Granted:
+    """The lock was granted."""
+
+    token: int
+    session: int
+    client: str
+    since: float
+    """Log time in seconds."""
+    revision: int
+
+
+@attrs.frozen
+class Released:
+    """The holder released the lock."""
+
+    token: int
+    revision: int
+
+
+@attrs.frozen
+class Lost:
+    """The holder lost the lock without releasing it."""
+
+    token: int
+    cause: Literal["expired", "evicted", "handed over"]
+    """`"expired"` if its session ended, `"evicted"` if the lock was broken, or `"handed over"` if
+    another process took over the grant. A hand-over is followed by `Granted`.
+    """
+    revision: int
+
+
+LockChange = Granted | Released | Lost | Resync[LockDescription]
+
+
+@instead(
+    {
+        "with": "async with lock:",
+        "await": "grant = await lock.acquire()",
+        "locked": "(await lock.describe()).holder",
+        "try_acquire": "await lock.acquire_nowait()",
+        "acquire(blocking=)": "await lock.acquire_nowait()",
+        "unlock": "await lock.release()",
+        "token": "async with lock as held:` and `held.token",
+        "held": "async with lock as held:` and `held.held",
+        "owned": "async with lock as held:` and `held.held",
+    }
+)
+class Lock(Entered, Watchable):
+    """A fair distributed lock with fencing tokens.
+
+    Create one with `cluster.lock(name)` and hold it with `async with lock as held`. Waiters are
+    served in FIFO order. The lock is not reentrant. Tasks can share one object, and they exclude
+    each other just as separate clients do.
+    """
+
+    _words = held_words("lock", LockLost, LockTimeout)
+    _waits_by = ("acquire",)
+
+    @staticmethod
+    def configuration(lock_delay: Duration | None = None) -> dict[str, int]:
+        """Return what a lock is made with whose next grant waits so long after a lost holder."""
+        if lock_delay is None:
+            return {}
+        config = {"lock_delay_ms": round(seconds(lock_delay, "lock_delay") * 1000)}
+        LockMachine(config)
+        return config
+
+    def hold(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Guarded[Grant]:
+        """Hold the lock for the duration of an `async with` block.
+
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the lock. If
+        the lock is lost, the block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+        """
+        return Guarded(
+            lambda: self.acquire(timeout=timeout, ttl=ttl, label=label), f"{self!r}.hold()"
+        )
+
+    async def acquire(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Grant:
+        """Wait for the lock and acquire it.
+
+        Prefer `hold()`. This grant guards no code until you enter it with `async with`, and you
+        must release it yourself. Cancelling the call withdraws the request and releases a lock that
+        was granted in the meantime.
+
+        When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
+        immediately if the grant was never entered.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant, which carries the fencing token.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The call is inside a block that holds this lock.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+            LimitExceeded: The lock has too many waiters.
+        """
+        return await self._obtain(LockMachine.acquire, timeout, *claim_options(ttl, label))
+
+    async def acquire_nowait(self) -> Grant:
+        """Acquire the lock only if it is free.
+
+        Returns:
+            The grant.
+
+        Raises:
+            WouldBlock: The lock is not free, even if the caller is its holder.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
+        """
+        try:
+            return await self.acquire(timeout=0)
+        except LockTimeout as error:
+            raise WouldBlock(f"the lock {self.name!r} is not free") from error
+
+    async def break_lock(
+        self, *, token: int | None = None, timeout: Duration | None = None
+    ) -> int | None:
+        """Forcibly release the lock and end any lock delay.
+
+        The next waiter is granted the lock immediately. The old holder keeps running until it is
+        notified, so the two can overlap; only fencing protects against that. Watchers receive
+        `Lost`.
+
+        Args:
+            token: Break the lock only if the holder has this fencing token.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The old holder's token, or `None` if there was no holder.
+
+        Raises:
+            NotHeld: `token` is not the current holder's token.
+        """
+        broken = await self._resource.command(LockMachine.break_lock, token, timeout=timeout)
+        return broken or None
+
+    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LockChange]:
+        """Watch the lock's holder. Iteration raises `ResourceDeleted` if the lock is deleted.
+
+        Args:
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Granted`, `Released` and `Lost` events. A
+            `Resync` replaces missed events; its snapshot is a `LockDescription`.
+        """
+        changes = {"granted": _granted, "freed": _freed}
+        source = LockMachine.describe, changes, _description
+        return self._watch(*source, initial=initial, buffer=buffer)
+
+    async def peek(self, **options: Unpack[ReadOptions]) -> str | None:
+        """Look up the first waiter.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            Its client name, or `None` if there are no waiters.
+        """
+        found, _ = await self._read(LockMachine.peek, **options)
+        return found
+
+    async def configure(self, *, lock_delay: Duration, timeout: Duration | None = None) -> None:
+        """Change the lock delay for all clients, until the lock is deleted.
+
+        Holders, waiters and a delay that is already running are not affected.
+
+        Args:
+            lock_delay: Seconds between the loss of a holder and the next grant.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(lock_delay)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `lock_delay`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        return {"lock_delay": config["lock_delay_ms"] / 1000}
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> LockDescription:
+        """Return the current holder and waiters.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(LockMachine.describe, **options)
+        return _description(found)
+
+
+def _description(found: LockState) -> LockDescription:
+    now, until = found["time"], found["delayed_until"]
+    return LockDescription(
+        holder=next(map(Party.of, found["holders"]), None),
+        waiters=tuple(map(Party.of, found["waiters"])),
+        waiting=found["waiting"],
+        lock_delay=found["lock_delay_ms"] / 1000,
+        delayed=0.0 if until is None else max(0, until - now) / 1000,
+        time=now / 1000,
+    )
+
+
+def _granted(payload: Any, revision: int) -> Granted:
+    holder = Party.of(payload[0])
+    return Granted(holder.token, holder.session, holder.client, holder.since, revision)
+
+
+def _freed(payload: Any, revision: int) -> Released | Lost:
+    (token,), cause = payload
+    return Released(token, revision) if cause == "released" else Lost(token, cause, revision)

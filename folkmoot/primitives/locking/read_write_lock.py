@@ -1,0 +1,157 @@
+"""ReadWriteLock: many readers or one writer, first come, first served, with a token per grant.
+
+WHAT IT PROMISES. At any index of the log there is one writer and no reader, or no writer. Nobody
+passes who came first: readers that come behind a waiting writer wait for it, so that no writer is
+starved. Code that reads or writes is guarded as under a lock.
+
+The machine behind it is in `read_write_lock_machine.py`.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import LockLost, LockTimeout
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.grant_proxy import Shared, claim_options, held_words
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.locking.read_write_lock_machine import ReadWriteLockMachine
+
+
+@instead(
+    {
+        "with": "async with lock.read():` or `async with lock.write():",
+        "async with": "async with lock.read():` or `async with lock.write():",
+        "await": "async with lock.read():` or `async with lock.write():",
+        "acquire": "await lock.acquire_read()` or `await lock.acquire_write()",
+        "hold": "async with lock.read():` or `async with lock.write():",
+    }
+)
+class ReadWriteLock(Shared):
+    """A fair distributed lock for many readers or one writer.
+
+    Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
+    cannot starve a writer. The lock is not reentrant and cannot be upgraded: requesting it
+    inside its own block raises `UsageError`.
+    """
+
+    _words = held_words("lock", LockLost, LockTimeout)
+    _waits_by = ("acquire_write", "acquire_read")
+
+    def read(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Guarded[Grant]:
+        """Hold a shared lock for the duration of an `async with` block.
+
+        Entering behaves like `acquire_read()` and raises the same errors. If the lock is lost, the
+        block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+        """
+        return Guarded(
+            lambda: self.acquire_read(timeout=timeout, ttl=ttl, label=label), f"{self!r}.read()"
+        )
+
+    def write(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Guarded[Grant]:
+        """Hold the exclusive lock for the duration of an `async with` block.
+
+        Entering behaves like `acquire_write()` and raises the same errors. If the lock is lost, the
+        block is cancelled.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            LockLost: The lock was lost before the block ended.
+        """
+        return Guarded(
+            lambda: self.acquire_write(timeout=timeout, ttl=ttl, label=label), f"{self!r}.write()"
+        )
+
+    async def acquire_read(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Grant:
+        """Acquire a shared lock. Prefer `read()`, which releases it for you.
+
+        Cancelling the call withdraws the request and releases a lock that was granted in the
+        meantime.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The call is inside a block that holds this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
+        return await self._acquire(timeout, ttl, label, writes=False)
+
+    async def acquire_write(
+        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+    ) -> Grant:
+        """Acquire the exclusive lock. Prefer `write()`, which releases it for you.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            The grant.
+
+        Raises:
+            LockTimeout: The timeout expired. The request is withdrawn.
+            UsageError: The call is inside a block that holds this lock.
+            LimitExceeded: The lock has too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
+        return await self._acquire(timeout, ttl, label, writes=True)
+
+    async def downgrade(
+        self, grant: Grant | None = None, *, timeout: Duration | None = None
+    ) -> None:
+        """Atomically convert a write lock to a read lock with the same token.
+
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
+        """
+        token = self._grant(grant).token
+        await self._resource.command(ReadWriteLockMachine.downgrade, token, timeout=timeout)
+
+    async def _acquire(
+        self, timeout: Duration | None, ttl: Duration | None, label: str, *, writes: bool
+    ) -> Grant:
+        extras = claim_options(ttl, label)
+        args = (writes, *extras) if writes or extras else ()
+        return await self._obtain(ReadWriteLockMachine.acquire, timeout, *args)

@@ -1,0 +1,213 @@
+"""Semaphore: so many permits, held by several; first come, first served, with a token per grant.
+
+WHAT IT PROMISES. At any index of the log no more permits are held than there are (but see
+`resize`). A claim gets all its permits at once, and nobody passes who came first: who wants many is
+not starved by those who want few. Permits return by release, by an operator's force, and with their
+session, and in that same entry the next have them. Code under permits is guarded as under a lock.
+
+The machine behind it is in `semaphore_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Unpack
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
+
+
+def _token(answer: Any) -> int:
+    found: int = answer if type(answer) is int else answer[0]
+    return found
+
+
+@instead(
+    {
+        "with": "async with semaphore:",
+        "await": "grant = await semaphore.acquire()",
+        "locked": "(await semaphore.describe()).held",
+        "try_acquire": "await semaphore.acquire_nowait()",
+        "available_permits": "(await semaphore.describe()).held",
+    }
+)
+class Semaphore(Entered, Shared):
+    """A fair distributed semaphore with a fencing token for each grant.
+
+    Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
+    large waiting request blocks later, smaller ones. A task can hold several grants. If it waits
+    for permits that it holds under `async with`, it gets `Deadlock`.
+    """
+
+    _words = held_words("semaphore", SemaphoreLost, SemaphoreTimeout, _token, is_exclusive=False)
+    _waits_by = ("acquire",)
+
+    @staticmethod
+    def configuration(permits: int | None = None) -> dict[str, int]:
+        """Return what a semaphore is made with that has so many permits."""
+        config = {} if permits is None else {"permits": integer(permits, "permits", 1)}
+        SemaphoreMachine(config)
+        return config
+
+    def hold(
+        self,
+        permits: int = 1,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+    ) -> Guarded[Grant]:
+        """Hold permits for the duration of an `async with` block.
+
+        Entering behaves like `acquire()` and raises the same errors. Leaving releases the permits.
+        If they are lost, the block is cancelled.
+
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            An async context manager that yields the grant.
+
+        Raises:
+            SemaphoreLost: The permits were lost before the block ended.
+        """
+        return Guarded(
+            lambda: self.acquire(permits, timeout=timeout, ttl=ttl, label=label),
+            f"{self!r}.hold()",
+        )
+
+    async def acquire(
+        self,
+        permits: int = 1,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+    ) -> Grant:
+        """Wait for permits and acquire them all at once.
+
+        Prefer `hold()`, which releases them for you. Cancelling the call withdraws the request and
+        releases permits that were granted in the meantime.
+
+        Args:
+            permits: Number of permits, at least 1.
+            timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
+            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
+                default it lasts as long as the session.
+            label: Text shown with this request in `describe()`.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            SemaphoreTimeout: The timeout expired. The request is withdrawn.
+            SemaphoreLost: `resize()` reduced the size below `permits` during the wait.
+            LimitExceeded: `permits` exceeds the size, or there are too many waiters.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+            SessionExpired: The session expired while waiting. Nothing is held.
+        """
+        count = integer(permits, "permits", 1)
+        extras = claim_options(ttl, label)
+        args = (count, *extras) if extras or count != 1 else ()
+        return await self._obtain(SemaphoreMachine.acquire, timeout, *args, part=count)
+
+    async def acquire_nowait(self, permits: int = 1) -> Grant:
+        """Acquire permits only if they are available now.
+
+        Args:
+            permits: Number of permits, at least 1.
+
+        Returns:
+            One grant for all the permits.
+
+        Raises:
+            WouldBlock: The permits are not available.
+            Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
+        """
+        try:
+            return await self.acquire(permits, timeout=0)
+        except SemaphoreTimeout as error:
+            raise WouldBlock(f"{permits} permits of {self.name!r} are not free") from error
+
+    async def drain(self) -> Grant:
+        """Acquire all available permits.
+
+        Returns:
+            A grant whose `part` is the number of permits acquired.
+
+        Raises:
+            WouldBlock: No permit is available.
+        """
+        resource, claim = self._resource, self._new_claim()
+        try:
+            await Acquisition(claim, 0).obtain(
+                lambda _: resource.send(SemaphoreMachine.drain, claim.key)
+            )
+        except SemaphoreTimeout as error:
+            raise WouldBlock(f"no permits of {self.name!r} are free") from error
+        claim.part = claim.answer[1]
+        return Grant(claim)
+
+    async def keep(
+        self, grant: Grant | None, permits: int, *, timeout: Duration | None = None
+    ) -> None:
+        """Release some of a grant's permits and keep the rest.
+
+        Args:
+            grant: The grant, or `None` for the one that the calling task acquired.
+            permits: Number of permits to keep, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            NotHeld: The grant has ended.
+        """
+        claim = claim_of(self._grant(grant))
+        count = integer(permits, "permits", 1)
+        await self._resource.command(SemaphoreMachine.keep, claim.token, count, timeout=timeout)
+        claim.part = min(claim.part, count)
+
+    async def configure(self, *, permits: int, timeout: Duration | None = None) -> None:
+        """Change the size for all clients, until the semaphore is deleted.
+
+        Holders and waiters are treated as in `resize()`.
+
+        Args:
+            permits: The new size, at least 1.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(permits)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `permits`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await read_settings(self._read, options)
+
+    async def resize(self, permits: int, *, timeout: Duration | None = None) -> int:
+        """Change the total number of permits for all clients.
+
+        Holders keep their permits, so the number held can temporarily exceed the new size. A waiter
+        that requested more permits than the new size raises `SemaphoreLost`.
+
+        Args:
+            permits: The new size. With 0, no further permits are granted.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The previous size.
+        """
+        count = integer(permits, "permits", 0)
+        return await self._resource.command(SemaphoreMachine.resize, count, timeout=timeout)

@@ -1,0 +1,36 @@
+"""Base of each proxy whose values stand in a map: it says what the keys mean.
+
+What a map promises for a key holds for them: see `map.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.maps.map import Map
+from folkmoot.primitives.values.encoding import Codec, CodecName
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+
+
+class Mapped(Proxy, Generic[V]):
+    """Values of one type, as `_map` has them."""
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        type: type[V] | object = None,
+        *,
+        codec: CodecName | Codec[V] = "msgpack",
+    ) -> None:
+        super().__init__(resource)
+        self._map: Map[V] = Map(resource, type, codec=codec)
+
+    @property
+    def revision(self) -> int:
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
+        return max(self._revision, self._map.revision)

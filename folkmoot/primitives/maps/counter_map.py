@@ -1,0 +1,49 @@
+"""CounterMap: many counters under one name, one per key.
+
+Each `add` that was answered is in its value exactly once. All that a map promises holds as well.
+
+The machine behind it is in `counter_map_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Unpack
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.types import integer
+from folkmoot.primitives.base.options import WriteOptions
+from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
+from folkmoot.primitives.maps.map import Map
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@instead(
+    {
+        "with": "await counts.add(key)",
+        "await": "await counts.add(key)",
+        "+=": "await counts.add(key)",
+    }
+)
+class CounterMap(Map[int]):
+    """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        super().__init__(resource, int)
+
+    async def add(self, key: str, n: int = 1, **options: Unpack[WriteOptions]) -> int:
+        """Add to a counter atomically, keeping its TTL. Watchers receive `Changed`.
+
+        Args:
+            key: The counter's key. A missing counter starts at 0.
+            n: The amount to add, which can be negative.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The new value.
+        """
+        args = self._key(key), integer(n, "n")
+        value, revision = await self._write(CounterMapMachine.add, *args, **options)
+        self._revision = max(self._revision, revision)
+        return value

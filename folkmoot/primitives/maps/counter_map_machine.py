@@ -1,0 +1,60 @@
+"""The counter map's replicated half: a map of integers that are added to on the servers.
+
+Pure: no I/O, no clock, no randomness. `counter_map.py` is the other half.
+
+    commands   those of a map; add(key, n) -> [value, revision]
+
+A sum depends on what was there before, which is not in its entry. So the entry is kept as one that
+sets the sum.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from folkmoot.core.errors import BadCommand, OutOfBounds, RemoteProtocolError
+from folkmoot.core.state.machine import Context, command
+from folkmoot.core.state.signature import Key
+from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.transport.codec import pack, unpack
+
+INT_MAX = (1 << 63) - 1
+
+
+class CounterMapMachine(MapMachine):
+    """Keys to integers of 64 bits; one that is absent counts as 0."""
+
+    type_name = "counter_map"
+    can_be_tried = True
+    of_one_key = MapMachine.of_one_key | {"add"}
+    is_proven = True
+
+    @command
+    def add(self, context: Context, key: Key, n: int) -> tuple[int, int]:
+        """Add `n`. Returns (new value, revision)."""
+        is_expired = self._uses_wall and self._is_expired(context, key)
+        before = None if is_expired else self._values.get(key)
+        value = n + (0 if before is None else _integer(key, before))
+        if not -INT_MAX - 1 <= value <= INT_MAX:
+            raise OutOfBounds(f"{key!r} would be {value}, which has more than 64 bits")
+        data = pack(value)
+        context.accept()
+        if is_expired:
+            self._remove(context, key, "expired")
+        context.retain()
+        context.restate("set", key, data, 0, -1, self._owners.get(key, 0))
+        self._put(context, key, data, before)
+        return value, context.index
+
+
+INTEGER_BYTES = 9
+"""An integer has no more: what is longer is not looked at."""
+
+
+def _integer(key: str, data: bytes) -> int:
+    """Return the value. Raises BadCommand where somebody has set another one than a number."""
+    with suppress(RemoteProtocolError):
+        value = unpack(data) if len(data) <= INTEGER_BYTES else None
+        if type(value) is int:
+            return value
+    raise BadCommand(f"{key!r} is no integer: set it anew")

@@ -1,0 +1,853 @@
+"""Map: keys to values, with versions, times to live and watches.
+
+WHAT IT PROMISES. Every change is one entry of the log, so all clients agree on the order of all
+changes. The index of the entry is the change's REVISION; that of the entry that set a key last is
+the key's VERSION. Reads are linearizable by default. A change that was answered is never lost.
+
+KEYS are str, in the order of their code points. VALUES go through a codec (`_values.py`) and are
+bytes to the servers. Too large ones are refused before they are sent.
+
+TIMES TO LIVE count in log time, which stands still while there is no leader: a key never expires
+early, and may live longer than said. Expiry is an entry like any other, and watches tell it.
+`expires_at=` uses the wall time that the leader writes to the log, so downtime counts.
+
+CONDITIONS. `create` and `replace` are tries: they answer None where the map is not as they need it.
+`if_version=` is a guard: where the version is another one (0: absent), ConditionFailed is raised,
+with the version that there is as its `data`.
+
+LISTING (`keys`, `values`, `items`, `snapshot`) gives the state at ONE revision, also where it takes
+many pages. WATCHES miss nothing and repeat nothing; `map_watch.py` says how.
+
+The machine behind it is in `map_machine.py`.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from enum import Enum
+from itertools import repeat
+from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
+
+import anyio
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import Operation
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    BadCommand,
+    ConditionFailed,
+    FolkmootError,
+    TooLarge,
+    UsageError,
+    partly_done,
+)
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.old_servers import explain_expires_at
+from folkmoot.primitives.base.options import (
+    Fence,
+    ReadOptions,
+    Timestamp,
+    WriteOptions,
+    time_to_live,
+)
+from folkmoot.primitives.base.proxy import Args, Proxy
+from folkmoot.primitives.maps._modify_turns import back_off, turn
+from folkmoot.primitives.maps.map_listing import Found, MapListing
+from folkmoot.primitives.maps.map_machine import (
+    ANY,
+    CLEAR_KEYS_MAX,
+    KEEP,
+    MINE,
+    PAGE_KEYS_MAX,
+    MapMachine,
+)
+from folkmoot.primitives.maps.map_types import (
+    Changed,
+    Deleted,
+    Entry,
+    MapDescription,
+    MapSnapshot,
+    Range,
+    check_key,
+)
+from folkmoot.primitives.maps.map_watch import MapChange, MapSource
+from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
+from folkmoot.primitives.values.comparisons import expected_bytes
+from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
+from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+__all__ = [
+    "Changed",
+    "Deleted",
+    "Entry",
+    "Map",
+    "MapChange",
+    "MapDescription",
+    "MapMachine",
+    "MapSnapshot",
+    "Resync",
+]
+
+V = TypeVar("V")
+D = TypeVar("D")
+
+MODIFY_ATTEMPTS = 100
+"""Of `modify`, before it gives up on a key that other clients keep changing."""
+_FRAME_OVERHEAD_BYTES = 4096
+
+
+class _Unset(Enum):
+    UNSET = 0
+
+
+_UNSET = _Unset.UNSET
+
+
+class Deletion(Enum):
+    """The type of `DELETE`."""
+
+    DELETE = 0
+
+
+DELETE = Deletion.DELETE
+"""Return this from the function passed to `modify()` to delete the key."""
+
+
+@instead(
+    {
+        "x[key]": "await m.get(key)",
+        "x[key] =": "await m.set(key, value)",
+        "del x[key]": "await m.delete(key)",
+        "in": "await m.contains(key)",
+        "for": "for key, value in await m.items():",
+        "async for": "async with m.watch() as changes:",
+        "len": "await m.size()",
+        "update": "await m.set_many(values)",
+        "setdefault": "await m.create(key, value)",
+        "put": "await m.set(key, value)",
+        "add": "await m.create(key, value)",
+        "remove": "await m.delete(key)",
+        "incr": "await cluster.counter(name).add(1)",
+    }
+)
+class Map(Proxy, Watchable, Generic[V]):
+    """A distributed map with string keys, versions, TTLs and watches.
+
+    Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
+    In results with several values, one that cannot be decoded appears as an `Undecodable`.
+    """
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        type: type[V] | object = None,
+        *,
+        codec: CodecName | Codec[V] = "msgpack",
+    ) -> None:
+        super().__init__(resource)
+        client = resource.client
+        self._values: Values[V] = Values(
+            type,
+            codec,
+            bytes_max=lambda: client.limits.value_bytes_max,
+            where=f"{resource.type_name} {resource.name!r}, key",
+        )
+
+    @property
+    def revision(self) -> int:
+        """The highest revision written through this object. Pass it to a read as `at_least=`."""
+        return self._revision
+
+    # Mutations
+
+    async def set(
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        if_version: int | None = None,
+        owned: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Set a key. Watchers receive `Changed`.
+
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            owned: Delete the key when this client's session ends, even if another client overwrites
+                it.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, which is the key's new version.
+
+        Raises:
+            ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
+                the key.
+        """
+        wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
+        data = self._values.encode(self._key(key), value)
+        args = key, data, time_to_live(ttl, expires_at), wanted
+        if owned:
+            return await self._change(MapMachine.set, *args, MINE, **options)
+        return await self._change(MapMachine.set, *args, **options)
+
+    async def get_and_set(
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> V | None:
+        """Swap a key's value atomically. Watchers receive `Changed`.
+
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The previous value, or `None` if the key was absent.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded. The write is still applied.
+        """
+        data = self._values.encode(self._key(key), value)
+        args = (key, data, time_to_live(ttl, expires_at))
+        try:
+            revision, before = await self._write(MapMachine.get_and_set, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
+        self._revision = max(self._revision, revision)
+        return None if before is None else self._values.decode(key, before)
+
+    async def create(
+        self,
+        key: str,
+        value: V,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        owned: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> int | None:
+        """Set a key only if it is absent.
+
+        Args:
+            key: The key.
+            value: The new value.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            owned: Delete the key when this client's session ends, even if another client overwrites
+                it.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key exists.
+        """
+        data = self._values.encode(self._key(key), value)
+        args = key, data, time_to_live(ttl, expires_at)
+        if owned:
+            return await self._try(MapMachine.create, *args, MINE, **options)
+        return await self._try(MapMachine.create, *args, **options)
+
+    async def replace(
+        self,
+        key: str,
+        value: V,
+        *,
+        if_value: V | _Unset = _UNSET,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int | None:
+        """Set a key only if it exists, optionally as a compare-and-swap.
+
+        Args:
+            key: The key.
+            value: The new value.
+            if_value: The value that the key must currently have.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key is absent or has another value.
+        """
+        data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl, expires_at)
+        if if_value is _UNSET:
+            return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
+
+        async def read(timeout: float | None) -> list[bytes]:
+            stored, _ = await self._read(MapMachine.get, key, timeout=timeout)
+            return [] if stored is None else [stored]
+
+        wanted = expected_bytes(self._values, self._values.encode(key, if_value), read)
+        new, expected = Encoded(self._values, data), Encoded(self._values, wanted)
+        left = Deadline(options.get("timeout"))
+        revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
+        while revision is None and self._values.has_other_forms(expected.current()):
+            stored = await read(left.seconds())
+            wanted = expected.current()
+            if not stored or self._values.essence(stored[0]) != self._values.essence(wanted):
+                break
+            options["timeout"], data = left.seconds(), new.current()
+            revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored[0], **options)
+        return revision
+
+    async def set_many(
+        self,
+        values: Mapping[str, V],
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Set several keys atomically.
+
+        Args:
+            values: The new values by key.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision that the changes share.
+
+        Raises:
+            TooLarge: The values do not fit in one request.
+            BadCommand: A session owns one of the keys.
+        """
+        return await self._set_many(values, time_to_live(ttl, expires_at), **options)
+
+    async def _set_many(
+        self, values: Mapping[str, V], ttl_ms: int, **options: Unpack[WriteOptions]
+    ) -> int:
+        data = {
+            self._key(key): self._values.encode(key, value) for key, value in dict(values).items()
+        }
+        size_bytes = sum(4 * len(key) + len(value) + 10 for key, value in data.items())
+        bytes_max = self._client.limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
+        if size_bytes > bytes_max:
+            raise TooLarge(
+                f"{self!r}: {len(data)} values of about {size_bytes} bytes do not fit into one "
+                f"frame of {bytes_max} bytes: set them in several parts"
+            )
+        return await self._change(MapMachine.set_many, data, ttl_ms, **options)
+
+    @overload
+    async def pop(self, key: str, **options: Unpack[WriteOptions]) -> V | None: ...
+    @overload
+    async def pop(self, key: str, default: D, **options: Unpack[WriteOptions]) -> V | D: ...
+    async def pop(
+        self, key: str, default: object = None, **options: Unpack[WriteOptions]
+    ) -> object:
+        """Remove a key. Watchers receive `Deleted`.
+
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The removed value, or `default`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded. The key is still removed.
+        """
+        revision, data = await self._write(MapMachine.pop, self._key(key), **options)
+        self._revision = max(self._revision, revision)
+        return default if data is None else self._values.decode(key, data)
+
+    async def delete(
+        self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+    ) -> int | None:
+        """Delete a key. Watchers receive `Deleted`.
+
+        Args:
+            key: The key.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key was absent.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
+        """
+        wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
+        return await self._try(MapMachine.delete, self._key(key), wanted, **options)
+
+    async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
+        """Delete all keys with a prefix. Watchers receive `Deleted` for each.
+
+        Keys are deleted in atomic batches of 1,000. If a later batch fails, the error reports how
+        many were deleted and its `applied` is `"maybe"`. Call again to finish.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of keys deleted.
+
+        Raises:
+            UsageError: It was called in a transaction.
+        """
+        self._client.check_alone(f"delete_prefix() of {self!r}")
+        total, left, prefix = 0, Deadline(options.get("timeout")), self._key(prefix)
+        while True:
+            options["timeout"] = left.seconds()
+            try:
+                revision, count = await self._write(MapMachine.delete_prefix, prefix, **options)
+            except FolkmootError as error:
+                if total:
+                    raise partly_done(error, f"{total} keys were deleted") from error
+                raise
+            self._revision = max(self._revision, revision)
+            total += count
+            if count < CLEAR_KEYS_MAX:
+                return total
+
+    async def clear(self, **options: Unpack[WriteOptions]) -> int:
+        """Delete all keys. Watchers receive `Deleted` for each, or a `Resync` for a large map.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change.
+        """
+        return await self._change(MapMachine.clear, **options)
+
+    async def touch(
+        self,
+        key: str,
+        ttl: Duration | None = None,
+        *,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int | None:
+        """Replace or remove a key's TTL without changing its version or notifying watchers.
+
+        Args:
+            key: The key.
+            ttl: Seconds until the key expires. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The revision of the change, or `None` if the key is absent.
+        """
+        return await self._try(
+            MapMachine.touch, self._key(key), time_to_live(ttl, expires_at), **options
+        )
+
+    async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
+        """Require a key's version without changing it, as a condition of a transaction.
+
+        Args:
+            key: The key.
+            if_version: The version that the key must have. 0 requires the key to be absent.
+            **options: Write options: `fence` and `timeout`.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
+        """
+        version = integer(if_version, "if_version", 0)
+        await self._write(MapMachine.check, self._key(key), version, **options)
+
+    async def modify(
+        self,
+        key: str,
+        function: Callable[[V | None], V | Deletion],
+        *,
+        attempts: int = MODIFY_ATTEMPTS,
+        fence: Fence | None = None,
+        timeout: Duration | None = None,
+        keep_unknown: bool = False,
+    ) -> V | None:
+        """Update a key with a function, retrying if another client writes it first.
+
+        Calls from one client for the same key run one at a time. The TTL is preserved. The whole
+        value is rewritten, so stored fields that your class lacks are lost unless you pass
+        `keep_unknown=True`. If the function raises, nothing is written.
+
+        Args:
+            key: The key.
+            function: Takes the current value or `None`, and returns the new value or `DELETE`. It
+                can be called more than once.
+            attempts: Maximum number of attempts.
+            fence: A grant that must still be held when the write is applied.
+            timeout: Seconds allowed for all attempts. `None` means no limit.
+            keep_unknown: Preserve stored fields that the value's class does not declare.
+
+        Returns:
+            The new value, or `None` if the key was deleted.
+
+        Raises:
+            ConditionFailed: Every attempt conflicted with another writer.
+            UsageError: The function returned a coroutine, or returned `None` for a mutable value
+                such as a list.
+        """
+
+        async def compute(value: V | None) -> V | Deletion:
+            return function(value)
+
+        return await self._modify(key, compute, attempts, fence, timeout, keep_unknown)
+
+    async def _modify(
+        self,
+        key: str,
+        compute: Callable[[V | None], Awaitable[V | Deletion]],
+        attempts: int,
+        fence: Fence | None,
+        timeout: Duration | None,
+        keep_unknown: bool,
+    ) -> V | None:
+        """Do what `modify` says, where the function cannot be called here: it is a thread's."""
+        left = Deadline(timeout)
+        attempts = integer(attempts, "attempts", 1)
+        async with turn(self._resource, self._key(key), left):
+            for failures in range(1, attempts + 1):
+                begun = anyio.current_time()
+                found, _ = await self._read(MapMachine.entry, key, timeout=left.seconds())
+                stored, version = (None, 0) if found is None else found[:2]
+                old = None if stored is None else self._values.decode(key, stored)
+                value = await compute(old)
+                if value is None and _is_mutable(old):
+                    what = "the function returned None: return the value, even if modified in place"
+                    raise UsageError(f"{self!r}, key {key!r}: {what}")
+                if inspect.iscoroutine(value):
+                    value.close()
+                    what = "the function is async: modify() needs a regular function"
+                    raise UsageError(f"{self!r}, key {key!r}: {what}")
+                rest = WriteOptions(fence=fence, timeout=left.seconds())
+                try:
+                    if isinstance(value, Deletion):
+                        await self._try(MapMachine.delete, key, version, **rest)
+                        return None
+                    data = self._values.encode(key, value)
+                    if keep_unknown and stored is not None:
+                        data = self._values.keep_unknown(key, stored, data)
+                    await self._change(MapMachine.set, key, data, KEEP, version, **rest)
+                except ConditionFailed:
+                    await back_off(self._resource, failures, begun, left)
+                else:
+                    return value
+        raise ConditionFailed(
+            f"{self!r}, key {key!r}: other clients changed it on {attempts} attempts; "
+            "hold a lock around the change"
+        )
+
+    # Reads
+
+    @overload
+    async def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
+    @overload
+    async def get(self, key: str, default: D, **options: Unpack[ReadOptions]) -> V | D: ...
+    async def get(self, key: str, default: object = None, **options: Unpack[ReadOptions]) -> object:
+        """Return a key's value, or `default` if the key is absent.
+
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        data, _ = await self._read(MapMachine.get, self._key(key), **options)
+        return default if data is None else self._values.decode(key, data)
+
+    async def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
+        """Return a key's value, version and TTL, or `None` if the key is absent.
+
+        Args:
+            key: The key.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        found, _ = await self._read(MapMachine.entry, self._key(key), **options)
+        if found is None:
+            return None
+        data, version, ttl = found
+        return Entry(self._values.decode(key, data), version, None if ttl is None else ttl / 1000)
+
+    async def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
+        """Read several keys as of a single revision.
+
+        Args:
+            keys: The keys to read.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The values of the keys that exist, in the order requested.
+
+        Raises:
+            LimitExceeded: The values exceed 256 KiB in total.
+        """
+        if isinstance(keys, str):
+            raise UsageError(f"get_many({keys!r}): give a list of keys, or use get()")
+        wanted = [self._key(key) for key in keys]
+        found, _ = await self._read(MapMachine.get_many, wanted, **options)
+        return {
+            key: self._values.decode_among(key, data)
+            for key, data in zip(wanted, found, strict=True)
+            if data is not None
+        }
+
+    async def contains(self, key: str, **options: Unpack[ReadOptions]) -> bool:
+        """Return whether a key exists.
+
+        Args:
+            key: The key.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(MapMachine.contains, self._key(key), **options)
+        return found
+
+    async def size(self, **options: Unpack[ReadOptions]) -> int:
+        """Return the number of keys.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(MapMachine.size, **options)
+        return found
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> MapDescription:
+        """Return the map's size and watchers.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(MapMachine.describe, **options)
+        watched_by = tuple((session, name, count) for session, name, count in found["watched_by"])
+        return MapDescription(found["size"], found["expiring"], found["watchers"], watched_by)
+
+    # Listings, at one revision, in the order of the keys
+
+    async def keys(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> list[str]:
+        """Return keys in sorted order, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        where = Range(prefix, start, stop)
+        found, _ = await self._list(where, limit, with_values=False, **options)
+        return list(found)
+
+    async def values(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> list[V]:
+        """Return values in key order, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
+        return list(found.items.values())
+
+    async def items(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> list[tuple[str, V]]:
+        """Return `(key, value)` pairs in key order, as of a single revision.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
+        return list(found.items.items())
+
+    async def snapshot(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> MapSnapshot[V]:
+        """Return a range of items together with the revision at which they were read.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        where = Range(prefix, start, stop)
+        found, revision = await self._list(where, limit, with_values=True, **options)
+        values = {key: self._values.decode_among(key, data) for key, data in found.items()}
+        return MapSnapshot(values, revision)
+
+    # Watches
+
+    def watch(
+        self,
+        *,
+        key: str | None = None,
+        prefix: str | None = None,
+        initial: bool = False,
+        buffer: int = BUFFER_EVENTS,
+    ) -> Watch[MapChange[V]]:
+        """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
+
+        Args:
+            key: Watch only this key.
+            prefix: Include only keys that start with this string.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. A reader that falls further behind gets a
+                `Resync`.
+
+        Returns:
+            An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
+            replaces missed events; its snapshot is a dict of the watched keys.
+
+        Raises:
+            UsageError: Both `key` and `prefix` are given.
+        """
+        if key is not None and prefix is not None:
+            raise UsageError(f"{self!r}: watch a key or a prefix, not both")
+        where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
+        source = MapSource(self._resource, where, self._values)
+        return Watch(self._resource, source, initial=initial, buffer=buffer)
+
+    def cached(
+        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+    ) -> MapView[V]:
+        """Keep a live local copy of the map, which is read without I/O.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
+                that outgrows it becomes stale.
+            timeout: Seconds allowed for the initial load. `None` means no limit.
+
+        Returns:
+            A read-only view to use in an `async with` block.
+        """
+        return MapView(self.watch(prefix=prefix), max_bytes, timeout)
+
+    def __repr__(self) -> str:
+        kind = self._resource.type_name.replace("_", " ").title().replace(" ", "")
+        return f"<{kind} {self.name!r} of {self._values.name}>"
+
+    async def _try(
+        self,
+        operation: Operation[*Args, int | None],
+        *args: *Args,
+        **options: Unpack[WriteOptions],
+    ) -> int | None:
+        try:
+            revision = await self._write(operation, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
+        self._revision = max(self._revision, revision or 0)
+        return revision
+
+    async def _change(
+        self, operation: Operation[*Args, int], *args: *Args, **options: Unpack[WriteOptions]
+    ) -> int:
+        try:
+            revision = await self._write(operation, *args, **options)
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
+        self._revision = max(self._revision, revision)
+        return revision
+
+    async def _list(
+        self, where: Range, limit: int | None, with_values: bool, **options: Unpack[ReadOptions]
+    ) -> Found:
+        """Read a range: by one query if one page will do, else as a watch reads it."""
+        if limit is not None:
+            limit = integer(limit, "limit", 1)
+        left = Deadline(options.get("timeout"))
+        page = (where.prefix, where.start, where.stop, limit or PAGE_KEYS_MAX, with_values)
+        (keys, values, more), revision = await self._read(MapMachine.page, *page, **options)
+        if not more or len(keys) == limit:
+            return dict(zip(keys, values or repeat(b""), strict=False)), revision
+        listing = MapListing(self._resource, where, with_values=with_values, limit=limit)
+        with left.limit(f"{self!r} was not listed within the timeout", self._client):
+            async with Watch(self._resource, listing, initial=True) as reading:
+                return await anext(reading)
+
+    def _key(self, key: str) -> str:
+        bytes_max = self._client.limits.key_bytes_max
+        if type(key) is not str or 4 * len(key) > bytes_max:  # a character takes 4 bytes at most
+            check_key(key, bytes_max, f"{self!r}")
+        return key
+
+
+def _is_mutable(value: object) -> bool:
+    """Return whether a value can change in place: it is unhashable, or hashed by identity."""
+    try:
+        frozenset([value])  # also fails for a tuple or a frozen record that holds a list
+    except TypeError:
+        return True
+    return value is not None and type(value).__hash__ is object.__hash__

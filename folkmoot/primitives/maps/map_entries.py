@@ -1,0 +1,111 @@
+"""Read and write the encoded entries of any map-based resource, together with their expiries."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import TYPE_CHECKING
+
+import attrs
+
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.errors import BadCommand
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.old_servers import explain_expires_at, lacks_query
+from folkmoot.primitives.base.options import time_to_live
+from folkmoot.primitives.maps._expiry import EPOCH
+from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, MapMachine
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+_BATCH_KEYS_MAX = 500
+_IN_FLIGHT_MAX = 128
+
+
+@attrs.frozen
+class RawEntry:
+    """A key, its encoded value, and at most one of `ttl` and `expires_at`, in seconds."""
+
+    key: str
+    data: bytes
+    ttl: float | None = None
+    expires_at: float | None = None
+    owned: bool = False
+    """Whether a session owns the key. Servers that predate `expires_at` do not report this."""
+
+
+async def read_entries(
+    resource: ResourceHandle, *, prefix: str = "", start: str = "", timeout: Duration | None = None
+) -> tuple[list[RawEntry], str | None]:
+    """Return one page in key order, and the `start` of the next page if there is one."""
+    left = Deadline(timeout)
+    try:
+        (rows, following), _ = await resource.query(
+            MapMachine.folkmoot_entries, prefix, start, timeout=left.seconds()
+        )
+    except BadCommand as error:
+        if not lacks_query(error):
+            raise
+        return await _read_from_old_server(resource, prefix, start, left)
+    return [_entry(*row) for row in rows], following
+
+
+async def write_entries(
+    resource: ResourceHandle, entries: Iterable[RawEntry], *, timeout: Duration | None = None
+) -> None:
+    """Set the entries in order, ignoring `owned`. After an error, any of them may have been set."""
+    left = Deadline(timeout)
+    bytes_max = min(PAGE_BYTES_MAX, resource.client.limits.frame_bytes_max // 2)
+    batches = _batches(entries, bytes_max)
+    while window := list(islice(batches, _IN_FLIGHT_MAX)):
+        calls = [resource.send(MapMachine.set_many, values, ttl) for values, ttl in window]
+        try:
+            for call in calls:
+                await call.wait(left.seconds())
+        except BadCommand as error:
+            explain_expires_at(error)
+            raise
+
+
+def _batches(entries: Iterable[RawEntry], bytes_max: int) -> Iterator[tuple[dict[str, bytes], int]]:
+    """Group consecutive entries that have the same expiry."""
+    values: dict[str, bytes] = {}
+    batch_ttl = batch_bytes = 0
+    for entry in entries:
+        ttl = time_to_live(entry.ttl, entry.expires_at)
+        size_bytes = 4 * len(entry.key) + len(entry.data) + 10
+        is_full = len(values) == _BATCH_KEYS_MAX or batch_bytes + size_bytes > bytes_max
+        if values and (is_full or ttl != batch_ttl):
+            yield values, batch_ttl
+            values, batch_bytes = {}, 0
+        values[entry.key], batch_ttl = entry.data, ttl
+        batch_bytes += size_bytes
+    if values:
+        yield values, batch_ttl
+
+
+def _entry(key: str, data: bytes, ttl: int, owned: bool = False) -> RawEntry:
+    if ttl <= EPOCH:
+        return RawEntry(key, data, None, (EPOCH - ttl) / 1000, owned)
+    return RawEntry(key, data, ttl / 1000 or None, None, owned)
+
+
+async def _read_from_old_server(
+    resource: ResourceHandle, prefix: str, start: str, left: Deadline
+) -> tuple[list[RawEntry], str | None]:
+    """Read a page, with one more query per key if any key has a TTL."""
+    state, _ = await resource.query(MapMachine.describe, timeout=left.seconds())
+    limit = _IN_FLIGHT_MAX if state["expiring"] else PAGE_KEYS_MAX
+    (keys, values, more), _ = await resource.query(
+        MapMachine.page, prefix, start, None, limit, not state["expiring"], timeout=left.seconds()
+    )
+    following = keys[-1] + "\0" if more else None
+    if values is not None:
+        return list(map(RawEntry, keys, values)), following
+    entries = []
+    for key in keys:
+        found, _ = await resource.query(MapMachine.entry, key, timeout=left.seconds())
+        if found is not None:
+            entries.append(_entry(key, found[0], found[2] or 0))
+    return entries, following

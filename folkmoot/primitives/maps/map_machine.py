@@ -1,0 +1,702 @@
+"""The map's replicated half: what is stored, what each command does, what is published.
+
+Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `map.py` is the other half, and
+says what a user may rely on.
+
+Values are opaque bytes. Keys are str, in the order of their code points. The
+VERSION of a key is the index of the entry that set it last; the REVISION that a change answers
+with is its own index. Times to live count in log time, as deadlines under the key's own name, and
+the multiplexer handles deadlines before the commands and reads of the same moment. Where thousands
+of keys expire at once they go over a few entries, in order of time: until then a key is there, with
+the value and events that it has, as if it had been given a little longer.
+
+A key can expire by wall time instead (`_expiry.py`). Downtime can leave many of those long overdue,
+so operations on a key treat it as absent at once. Listings and `size` include it until its
+`expired` event, so that they agree with watches.
+
+Events, to each session that subscribed to the key (its own changes included):
+
+    set       [key, value, old value or nil]
+    removed   [key, old value]
+    expired   [key, old value]
+    left      [key, old value]        its owner's session has ended
+    cleared   nil          `clear` of more than CLEAR_KEYS_MAX keys or CLEAR_BYTES_MAX, or which
+                           would be more than EVENTS_MAX events
+    missed    nil          the same, where a session that has ended owned so many keys
+
+A key may be OWNED by the session that made it, and goes with it: also if others have set it since.
+
+Which entry owns which key's value and expiry: see `_map_compaction.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence, Set
+from itertools import islice, takewhile
+from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
+
+from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
+from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX
+from folkmoot.core.state.deadlines import WALL
+from folkmoot.core.state.machine import (
+    ITEM_BYTES,
+    Context,
+    QueryContext,
+    RestoreContext,
+    Retention,
+    command,
+    frees,
+    needs,
+    needs_level,
+    query,
+)
+from folkmoot.core.state.signature import (
+    INDEX_MAX,
+    Between,
+    Count,
+    Key,
+    Value,
+)
+from folkmoot.core.util.sorted_keys import SortedKeys
+from folkmoot.primitives.maps._expiry import (
+    EPOCH,
+    TimeToLive,
+    as_argument,
+    level_for_ttl,
+    wall_deadline,
+    wall_now,
+)
+from folkmoot.primitives.maps._map_compaction import (
+    FOREVER,
+    SETS,
+    Expiry,
+    living,
+    owner_in,
+    trimmed,
+)
+from folkmoot.primitives.watching.subscription_table import MISSED, SubscribedMachine
+
+KEEP = -1
+"""As a time to live: what the key has now."""
+ANY = -1
+"""As a version that is asked for: no matter."""
+Many = Annotated[dict[Key, Value], Count(1 << 19)]
+"""Keys and values of one entry: as many as the largest frame can carry."""
+Wanted = Annotated[list[str], Count(1 << 18)]
+"""Keys that are looked up at once: as many as a frame of the default size can carry."""
+Version = Annotated[int, Between(ANY, INDEX_MAX)]
+"""A version, 0 for a key that is absent, or ANY."""
+NOBODY, MINE = 0, -1
+Owner = Annotated[int, Between(MINE, NOBODY)]
+"""Whose a key is to be: MINE, or as before. In what is kept of an entry also a session's number."""
+OWNED_MAX = 10_000
+"""Keys of one map that a session may own."""
+
+PAGE_KEYS_MAX = 4096
+"""Keys in one page of a listing; the client asks for the next."""
+PAGE_BYTES_MAX = 256 << 10
+"""Bytes of keys and values in one page (at least one key comes in any case)."""
+CLEAR_KEYS_MAX = 1000
+CLEAR_BYTES_MAX = 256 << 10
+"""Keys, and bytes of them and their values: beyond either, watches are told to look anew."""
+EVENTS_MAX = 50_000
+"""What one entry tells all sessions: some 50 ms. A clear of more is told as one event, too."""
+WATCHERS_LISTED_MAX = 1000
+"""`describe` lists so many, and says how many there are."""
+
+
+class MapState(TypedDict):
+    """The answer of a map's `describe`."""
+
+    size: int
+    expiring: int
+    watchers: int
+    watched_by: list[tuple[int, str, int]]
+    """Of the first: session, client's name, number of filters."""
+
+
+def _item_count(values: Many, ttl: int = FOREVER) -> int:
+    """Return how many items a `set_many` entry owns: each value, and each TTL."""
+    return len(values) * (1 if KEEP <= ttl <= FOREVER else 2)
+
+
+def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
+    if ttl <= EPOCH:
+        return 3
+    return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
+
+
+class MapMachine(SubscribedMachine):
+    """Keys to values, each with a version and perhaps a time to live.
+
+    - `_keys`, `_values` and `_versions` hold the same keys.
+    - `_expiries` holds keys of those (in a restore also such as are still to come), and exactly
+      these have a deadline, at that time.
+    - A value's entry is (version, ordinal). `_ordinals` holds the ordinals that are not 0.
+    - `_owners` has the sessions that own keys; `_owned` has the same the other way round.
+
+    A value and its version lie in two dicts, not in a tuple in one: dicts of bytes and of numbers
+    are nothing to Python's cycle collector, while a tuple per key is looked at by it. That was a
+    pause of 40 ms in the loop for a few hundred thousand keys.
+    """
+
+    type_name = "map"
+    of_one_key: ClassVar[Set[str]] = SETS | {"touch", "delete", "pop", "check"}
+    """Commands that look at their key alone."""
+    can_be_tried = True
+    keys_watched = None
+    retention = Retention.ENTRIES
+    is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
+
+    def __init__(self, config: Mapping[str, object]) -> None:
+        super().__init__(config)
+        self._values: dict[str, bytes] = {}
+        self._size_bytes = 0
+        self._versions: dict[str, int] = {}
+        self._keys = SortedKeys[str]()
+        self._ordinals: dict[str, int] = {}
+        self._expiries: dict[str, Expiry] = {}
+        self._uses_wall = False
+        """False only if no key expires by wall time. It spares other maps the checks."""
+        self._owners: dict[str, int] = {}
+        self._owned: dict[int, dict[str, None]] = {}
+
+    @property
+    def stored_bytes(self) -> int:
+        """What its keys and values take."""
+        return self._size_bytes + ITEM_BYTES * len(self._values)
+
+    @property
+    def snapshot_bytes(self) -> int:
+        """Items and filters."""
+        return self.stored_bytes + self._subscriptions.snapshot_bytes
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the keys that the commands look at."""
+        for name, args in commands:
+            keys = self.keys_of(name, args)
+            if keys is None:
+                return False
+            for key in keys:
+                if key in self._values and key not in empty._values:
+                    empty._keys.add(key)
+                    empty._values[key] = self._values[key]
+                    empty._versions[key] = self._versions[key]
+                    if self._uses_wall and key in self._expiries:
+                        empty._expiries[key], empty._uses_wall = self._expiries[key], True
+                    if key in self._owners:
+                        empty._own(key, self._owners[key])
+        empty._subscriptions = self._subscriptions
+        return True
+
+    def events_of(self, name: str, args: list[Any]) -> int:
+        """Return how many watch the command's key; of several keys, what it may be at worst."""
+        if not self._subscriptions:
+            return 0
+        if name in self.of_one_key:
+            return len(self._subscriptions.matching(args[0]))
+        keys = self.keys_of(name, args)
+        count = min(len(self._values), CLEAR_KEYS_MAX) if keys is None else len(keys)
+        return min(count * super().events_of(name, args), EVENTS_MAX)
+
+    def keys_of(self, name: str, args: list[Any]) -> Collection[str] | None:
+        """Return the keys of a command that looks at no others."""
+        if name == "set_many":
+            return cast("dict[str, bytes]", args[0]).keys()
+        # Whether a session may own a key depends on how many others it owns.
+        is_of_one = name in self.of_one_key and not owner_in(name, args)
+        return [args[0]] if is_of_one else None
+
+    @command
+    @needs_level(level_for_ttl(2))
+    def set(
+        self,
+        context: Context,
+        key: Key,
+        value: Value,
+        ttl: TimeToLive = FOREVER,
+        if_version: Version = ANY,
+        owner: Owner = NOBODY,
+    ) -> int:
+        """Set a key; `if_version` 0 means that it must be absent. Returns the revision."""
+        before = self._values.get(key)
+        if if_version != ANY:
+            self._check_version(context, key, if_version)
+        if owner:
+            self._check_room(context, key)
+        context.accept()
+        if self._uses_wall and self._is_expired(context, key):
+            self._remove(context, key, "expired")
+            before = None
+        if ttl > 0 or ttl <= EPOCH:
+            context.retain(2)
+            self._limit(context, key, ttl, 1)
+        else:
+            context.retain()
+            if ttl == FOREVER and key in self._expiries:
+                self._limit(context, key, FOREVER)
+        if owner:
+            self._own(key, context.session)
+        elif self._owners and key in self._owners:  # which this entry does not say
+            context.restate("set", key, value, ttl, ANY, self._owners[key])
+        self._put(context, key, value, before)
+        return context.index
+
+    @command
+    @needs_level(level_for_ttl(2))
+    def get_and_set(
+        self, context: Context, key: Key, value: Value, ttl: TimeToLive = FOREVER
+    ) -> tuple[int, bytes | None]:
+        """Set a key. Returns the revision, and the value before, or None."""
+        before = self._values.get(key)
+        if self._uses_wall and self._is_expired(context, key):
+            before = None
+        return self.set(context, key, value, ttl), before
+
+    @command
+    @needs_level(level_for_ttl(2))
+    def create(
+        self,
+        context: Context,
+        key: Key,
+        value: Value,
+        ttl: TimeToLive = FOREVER,
+        owner: Owner = NOBODY,
+    ) -> int | None:
+        """Set a key that is absent. Returns the revision, or None where it is there."""
+        if key in self._values and not (self._uses_wall and self._is_expired(context, key)):
+            return None
+        return self.set(context, key, value, ttl, ANY, owner)
+
+    @command
+    @needs_level(level_for_ttl(2))
+    def replace(
+        self,
+        context: Context,
+        key: Key,
+        value: Value,
+        ttl: TimeToLive = FOREVER,
+        if_value: bytes | None = None,
+    ) -> int | None:
+        """Set a key that is there (with this value). Returns the revision, or None."""
+        before = self._values.get(key)
+        if before is None or (if_value is not None and before != if_value):
+            return None
+        if self._uses_wall and self._is_expired(context, key):
+            return None
+        revision = self.set(context, key, value, ttl)
+        if if_value is not None and key not in self._owners:  # or the old value stays on the disk
+            context.restate("set", key, value, ttl)
+        return revision
+
+    @command
+    @needs_level(_level_for_many)
+    def set_many(self, context: Context, values: Many, ttl: TimeToLive = FOREVER) -> int:
+        """Set all of these keys, in order. Returns the revision, which is one for all."""
+        count = len(values)
+        if self._owners and not self._owners.keys().isdisjoint(values):
+            raise BadCommand("a session owns some of these keys: set them one by one")
+        watchers = len(self._subscriptions.everybody())
+        if count * watchers > EVENTS_MAX and not self._subscriptions.are_few(values, EVENTS_MAX):
+            raise LimitExceeded(
+                f"{count} keys set at once are more than {EVENTS_MAX} events for those who watch "
+                "them: set fewer at once"
+            )
+        context.accept()  # also for none: it has no condition, so it refuses no transaction
+        if count:
+            context.retain(_item_count(values, ttl))
+            context.worked(_item_count(values, ttl))
+        for ordinal, (key, value) in enumerate(values.items()):
+            if self._uses_wall and self._is_expired(context, key):
+                self._remove(context, key, "expired")
+            if ttl != KEEP:
+                self._limit(context, key, ttl, count + ordinal)
+            self._put(context, key, value, self._values.get(key), ordinal)
+        return context.index
+
+    @command
+    @frees
+    @needs("read")
+    def check(self, context: Context, key: str, if_version: Version) -> None:
+        """Change nothing, but be refused unless a key has this version: a condition."""
+        self._check_version(context, key, if_version)
+        context.accept()
+
+    @command
+    @needs_level(lambda key, ttl=FOREVER: 3 if ttl < FOREVER else 1)
+    def touch(self, context: Context, key: Key, ttl: TimeToLive = FOREVER) -> int | None:
+        """Give a key a new time to live. Returns the revision, or None where it is absent."""
+        if ttl == KEEP:
+            raise BadCommand("touch: ttl is -1: pass a new expiry, or 0 for none")
+        if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
+            return None
+        context.accept()
+        if ttl:
+            context.retain()
+        self._limit(context, key, ttl)
+        return context.index
+
+    @command
+    @frees
+    def delete(self, context: Context, key: str, if_version: int = ANY) -> int | None:
+        """Remove a key. Returns the revision, or None where it is absent."""
+        if if_version != ANY:
+            self._check_version(context, key, if_version)
+        if key not in self._values or (self._uses_wall and self._is_expired(context, key)):
+            return None
+        context.accept()
+        self._remove(context, key, "removed")
+        return context.index
+
+    @command
+    @frees
+    def pop(self, context: Context, key: str) -> tuple[int, bytes | None]:
+        """Remove a key. Returns (revision, its value), or (revision, None) where it is absent."""
+        value = self._values.get(key)
+        if self._uses_wall and self._is_expired(context, key):
+            value = None
+        if value is not None:
+            context.accept()
+            self._remove(context, key, "removed")
+        return context.index, value
+
+    @command
+    @frees
+    def delete_prefix(self, context: Context, prefix: str) -> tuple[int, int]:
+        """Remove keys with a prefix, CLEAR_KEYS_MAX at most. Returns (revision, how many)."""
+        walk = takewhile(lambda key: key.startswith(prefix), self._keys.walk(prefix))
+        keys = list(islice(walk, CLEAR_KEYS_MAX))
+        if keys:
+            context.accept()
+            self._remove_many(context, keys, "removed")
+        return context.index, len(keys)
+
+    @command
+    @frees
+    def clear(self, context: Context) -> int:
+        """Remove all keys. Returns the revision."""
+        context.accept()
+        removed, self._values = self._values, {}
+        ordered, self._keys = self._keys, SortedKeys[str]()
+        self._owners, self._owned, self._size_bytes = {}, {}, 0
+        self._supersede_all(context)
+        context.worked(len(removed) // 16)
+        if removed and self._subscriptions:
+            self._publish_clear(context, removed, ordered)
+        return context.index
+
+    @query
+    def get(self, context: QueryContext, key: str) -> bytes | None:
+        """Return a key's value, or None where it is absent."""
+        if self._uses_wall and self._is_expired(context, key):
+            return None
+        return self._values.get(key)
+
+    @query
+    def entry(self, context: QueryContext, key: str) -> tuple[bytes, int, int | None] | None:
+        """Return (value, version, milliseconds to live or None), or None where it is absent."""
+        value = self._values.get(key)
+        if value is None or (self._uses_wall and self._is_expired(context, key)):
+            return None
+        expiry = self._expiries.get(key)
+        if expiry is None:
+            return value, self._versions[key], None
+        now = wall_now(context) if expiry[0] >= WALL else context.time
+        return value, self._versions[key], max(expiry[0] - now, 1)
+
+    @query
+    def get_many(self, context: QueryContext, keys: Wanted) -> list[bytes | None]:
+        """Return the values of these keys, in their order, None where one is absent."""
+        if self._uses_wall:
+            found = [self.get(context, key) for key in keys]
+        else:
+            found = list(map(self._values.get, keys))
+        size_bytes = sum(map(len, filter(None, found)))
+        if size_bytes > PAGE_BYTES_MAX and len(found) > 1:
+            raise LimitExceeded(
+                f"the values of these {len(keys)} keys have more than {PAGE_BYTES_MAX} bytes: "
+                "ask for fewer at once, or list them"
+            )
+        return found
+
+    @query
+    def contains(self, context: QueryContext, key: str) -> bool:
+        """Say whether a key is there."""
+        return key in self._values and not (self._uses_wall and self._is_expired(context, key))
+
+    @query
+    def size(self, context: QueryContext) -> int:
+        """Return the number of keys."""
+        return len(self._values)
+
+    @query
+    def page(
+        self,
+        context: QueryContext,
+        prefix: str,
+        start: str,
+        stop: str | None,
+        limit: int,
+        values: bool,
+    ) -> tuple[list[str], list[bytes] | None, bool]:
+        """Return (keys, their values or None, whether there are more), in order.
+
+        From `start` (inclusive) to `stop` (exclusive), of those with the prefix.
+        """
+        stored = self._values
+        keys: list[str] = []
+        size_bytes = 0
+        limit = min(limit, PAGE_KEYS_MAX)
+        more = False
+        for key in self._keys.walk(max(start, prefix)):
+            if not key.startswith(prefix) or (stop is not None and key >= stop):
+                break
+            size_bytes += len(key) + (len(stored[key]) if values else 0)
+            if len(keys) >= limit or (size_bytes > PAGE_BYTES_MAX and keys):
+                more = True
+                break
+            keys.append(key)
+        return keys, [stored[key] for key in keys] if values else None, more
+
+    @query
+    def folkmoot_entries(
+        self, context: QueryContext, prefix: str, start: str
+    ) -> tuple[list[tuple[str, bytes, int, bool]], str | None]:
+        """Return a page of (key, value, ttl argument, is owned), and the next page's start."""
+        keys, _, more = self.page(context, prefix, start, None, PAGE_KEYS_MAX, True)
+        rows = []
+        for key in keys:
+            expiry = self._expiries.get(key)
+            ttl = FOREVER if expiry is None else as_argument(context, expiry[0])
+            rows.append((key, self._values[key], ttl, key in self._owners))
+        return rows, keys[-1] + "\0" if more else None
+
+    @query
+    def describe(self, context: QueryContext) -> MapState:
+        """Return sizes, and who watches."""
+        watchers = self._subscriptions.everybody()
+        return {
+            "size": len(self._values),
+            "expiring": len(self._expiries),
+            "watchers": len(watchers),
+            "watched_by": [
+                (one, context.client_name(one), self._subscriptions.count(one))
+                for one in watchers[:WATCHERS_LISTED_MAX]
+            ],
+        }
+
+    def on_deadline(self, context: Context, key: str) -> None:
+        """Remove a key whose time has come."""
+        time = self._expiries[key][0]
+        now = wall_now(context) if time >= WALL else context.time
+        assert time <= now, f"{key!r}: {time} is after {now}"
+        self._remove(context, key, "expired")
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """Forget what the session subscribed to, and remove what it owned."""
+        self.cut_subscriptions(context, session)
+        owned = self._owned.get(session)
+        if owned:
+            self._remove_many(context, sorted(owned), "left")
+
+    def _remove_many(self, context: Context, keys: list[str], kind: str) -> None:
+        """Remove keys, and tell of each; where that is too much, have watches look anew."""
+        context.worked(len(keys))
+        is_told = len(keys) <= CLEAR_KEYS_MAX and self._subscriptions.are_few(keys, EVENTS_MAX)
+        for key in keys:
+            self._remove(context, key, kind if is_told else "")
+        if not is_told:
+            context.publish(self._subscriptions.everybody(), MISSED)
+
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the keys that go with a session."""
+        return {"keys": len(self._owned.get(session, ()))}
+
+    def keeps_open(self, context: Context, session: int) -> bool:
+        """Say whether the session owns a key."""
+        return session in self._owned
+
+    def idle(self) -> bool:
+        """Say whether there is no key and no subscription."""
+        return not self._values and not self._subscriptions
+
+    def snapshot(self) -> object:
+        """Return all keys in order, the subscriptions, and who owns which keys.
+
+        A key is [key, value, version, ordinal], and with an expiry log time, index and ordinal.
+        """
+        values, versions = self._values, self._versions
+        ordinals, expiries = self._ordinals, self._expiries
+        return [
+            [
+                [key, values[key], versions[key], ordinals.get(key, 0), *expiries.get(key, ())]
+                for key in self._keys.walk("")
+            ],
+            self._subscriptions.snapshot(),
+            sorted(self._owners.items()),
+        ]
+
+    def restore_item(
+        self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
+    ) -> None:
+        """Take back values, expiries or a subscription."""
+        if name in SETS:
+            for ordinal in ordinals:
+                if ordinal:
+                    self._restore_expiry(context, args[0], args[2], ordinal)
+                else:
+                    self._restore_value(context, args[0], args[1])
+                    owner = owner_in(name, args)
+                    if owner:
+                        self._own(args[0], context.session if owner == MINE else owner)
+        elif name == "touch":
+            self._restore_expiry(context, args[0], args[1], 0)
+        elif name == "subscribe":
+            self.restore_subscription(context, args)
+        else:
+            count, ttl, parts = living(name, args, ordinals)
+            for position, key, value, expires in parts:
+                if value is not None:
+                    self._restore_value(context, key, value)
+                    if position:
+                        self._ordinals[key] = position
+                if expires:
+                    self._restore_expiry(context, key, ttl, count + position)
+
+    @classmethod
+    def trim(
+        cls, name: str, args: list[object], ordinals: Sequence[int]
+    ) -> tuple[str, list[object]]:
+        """Leave out values that are superseded, and keys of which nothing lives."""
+        return trimmed(name, args, ordinals)
+
+    def _is_expired(self, context: QueryContext, key: str) -> bool:
+        """Return whether a key is past its wall-clock expiry and only awaits removal."""
+        return key in self._expiries and WALL <= self._expiries[key][0] <= wall_now(context)
+
+    def _check_version(self, context: Context, key: str, if_version: int) -> None:
+        version = self._versions.get(key, 0)
+        if self._uses_wall and self._is_expired(context, key):
+            version = 0
+        if version != if_version:
+            raise ConditionFailed(f"{key!r} has version {version}, not {if_version}", version)
+
+    def _put(
+        self, context: Context, key: str, value: bytes, before: bytes | None, ordinal: int = 0
+    ) -> None:
+        if before is None:
+            self._keys.add(key)
+            self._size_bytes += len(key) + len(value)
+        else:
+            self._size_bytes += len(value) - len(before)
+            context.supersede(
+                self._versions[key], self._ordinals.pop(key, 0) if self._ordinals else 0
+            )
+        self._values[key] = value
+        self._versions[key] = context.index
+        if ordinal:
+            self._ordinals[key] = ordinal
+        if self._subscriptions:
+            sessions = self._subscriptions.matching(key)
+            if sessions:
+                context.publish(sessions, "set", [key, value, before])
+
+    def _check_room(self, context: Context, key: str) -> None:
+        """Raise where the calling session cannot own a key."""
+        session = context.session
+        owner = self._owners.get(key, session)
+        if owner != session and context.lives(owner) and not self._is_expired(context, key):
+            raise ConditionFailed(f"{key!r} is owned by session {owner}", self._versions[key])
+        if len(self._owned.get(session, ())) >= OWNED_MAX and key not in self._owners:
+            raise LimitExceeded(f"session {session} owns {OWNED_MAX} keys of this already")
+
+    def _own(self, key: str, session: int) -> None:
+        self._disown(key)
+        self._owners[key] = session
+        self._owned.setdefault(session, {})[key] = None
+
+    def _disown(self, key: str) -> None:
+        owner = self._owners.pop(key, None)
+        if owner is not None:
+            owned = self._owned[owner]
+            del owned[key]
+            if not owned:
+                del self._owned[owner]
+
+    def _remove(self, context: Context, key: str, kind: str) -> None:
+        value = self._values.pop(key)
+        self._size_bytes -= len(key) + len(value)
+        if self._owners:
+            self._disown(key)
+        self._keys.remove(key)
+        context.supersede(self._versions.pop(key), self._ordinals.pop(key, 0))
+        self._limit(context, key, FOREVER)
+        sessions = self._subscriptions.matching(key) if kind else ()
+        if sessions:
+            context.publish(sessions, kind, [key, value])
+
+    def _limit(self, context: Context, key: str, ttl: int, ordinal: int = 0) -> None:
+        """Set the key's expiry, which this entry owns as `ordinal`, or end the one that it has."""
+        before = self._expiries.pop(key, None)
+        if before is not None:
+            context.supersede(before[1], before[2])
+        if ttl <= EPOCH:
+            self._set_wall_expiry(context, key, ttl, ordinal)
+        elif ttl:
+            time = context.time + ttl
+            self._expiries[key] = (time, context.index, ordinal)
+            context.set_deadline(key, time)
+        elif before is not None:
+            context.clear_deadline(key)
+
+    def _set_wall_expiry(
+        self, context: Context | RestoreContext, key: str, ttl: int, ordinal: int
+    ) -> None:
+        deadline, self._uses_wall = wall_deadline(ttl), True
+        self._expiries[key] = (int(deadline), context.index, ordinal)
+        context.set_deadline(key, deadline)
+
+    def _restore_value(self, context: RestoreContext, key: str, value: bytes) -> None:
+        self._values[key] = value
+        self._versions[key] = context.index
+        self._keys.load(key)
+        self._size_bytes += len(key) + len(value)
+
+    def _restore_expiry(self, context: RestoreContext, key: str, ttl: int, ordinal: int) -> None:
+        if ttl <= EPOCH:
+            self._set_wall_expiry(context, key, ttl, ordinal)
+            return
+        time = context.time + ttl
+        self._expiries[key] = (time, context.index, ordinal)
+        context.set_deadline(key, time)
+
+    def _supersede_all(self, context: Context) -> None:
+        """Supersede all values and expiries."""
+        versions, self._versions = self._versions, {}
+        ordinals, self._ordinals = self._ordinals, {}
+        expiries, self._expiries = self._expiries, {}
+        parts = [(versions.pop(key), ordinal) for key, ordinal in ordinals.items()]
+        context.supersede_all(versions.values(), parts)
+        if expiries:
+            owners = expiries.values()
+            context.supersede_all(
+                [index for _, index, ordinal in owners if not ordinal],
+                [(index, ordinal) for _, index, ordinal in owners if ordinal],
+            )
+            context.clear_deadlines()
+
+    def _publish_clear(
+        self, context: Context, removed: dict[str, bytes], ordered: SortedKeys[str]
+    ) -> None:
+        subscriptions = self._subscriptions
+        if (
+            len(removed) > CLEAR_KEYS_MAX
+            or sum(map(len, removed)) + sum(map(len, removed.values())) > CLEAR_BYTES_MAX
+            or not subscriptions.are_few(removed, EVENTS_MAX)
+        ):
+            context.publish(subscriptions.everybody(), "cleared")
+            return
+        for key in ordered.walk(""):
+            sessions = subscriptions.matching(key)
+            if sessions:
+                context.publish(sessions, "removed", [key, removed[key]])

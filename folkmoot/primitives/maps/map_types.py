@@ -1,0 +1,105 @@
+"""The plain frozen data that a map and its watches answer with, and the rules for keys.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, Literal, TypeVar
+
+import attrs
+
+from folkmoot.core.errors import TooLarge, UsageError
+from folkmoot.primitives.watching.subscription_table import KEY, PREFIX, PREFIX_LENGTH_MAX, Filter
+
+V = TypeVar("V")
+
+
+@attrs.frozen
+class Entry(Generic[V]):
+    """A value with its version and TTL."""
+
+    value: V
+    version: int
+    """The revision at which the value was last set."""
+    ttl: float | None
+    """Remaining TTL in seconds of log time, or `None` if the value does not expire."""
+
+
+@attrs.frozen
+class MapSnapshot(Generic[V]):
+    """A range of a map at a single revision, in key order."""
+
+    items: dict[str, V]
+    revision: int
+
+
+@attrs.frozen
+class MapDescription:
+    """The size and watchers of a map."""
+
+    size: int
+    expiring: int
+    """Number of keys with a TTL."""
+    watchers: int
+    watched_by: tuple[tuple[int, str, int], ...]
+    """`(session ID, client name, number of filters)` for the first watching sessions."""
+
+
+@attrs.frozen
+class Changed(Generic[V]):
+    """A key was set, possibly to the value that it already had."""
+
+    key: str
+    value: V
+    old: V | None
+    """The previous value, or `None` if the key is new."""
+    revision: int
+    """The revision of the change, which is also the key's new version."""
+
+
+@attrs.frozen
+class Deleted(Generic[V]):
+    """A key was deleted."""
+
+    key: str
+    old: V
+    reason: Literal["removed", "expired", "left"]
+    """`"removed"` by a client, `"expired"` by its TTL, or `"left"` with its owner's session."""
+    revision: int
+
+
+@attrs.frozen
+class Range:
+    """A selection of keys: those with `prefix`, from `start` (inclusive) to `stop` (exclusive)."""
+
+    prefix: str = ""
+    start: str = ""
+    stop: str | None = None
+
+    @classmethod
+    def of_key(cls, key: str) -> Range:
+        """Return the range that is one key."""
+        return cls(key, key, key + "\0")
+
+    def __contains__(self, key: str) -> bool:
+        below = self.stop is None or key < self.stop
+        return below and key >= self.start and key.startswith(self.prefix)
+
+    def filter(self) -> Filter:
+        """Return a filter that covers the range, and as little else as is simple to say."""
+        if self == Range.of_key(self.start):
+            return KEY, self.start
+        return PREFIX, self.prefix[:PREFIX_LENGTH_MAX]
+
+
+def check_key(key: object, bytes_max: int, where: str) -> None:
+    """Raise UsageError unless a key is text, TooLarge where it is too long."""
+    if not isinstance(key, str):
+        raise UsageError(f"{where}: key {key!r} is of type {type(key).__name__}: keys are str")
+    size_bytes = len(key.encode(errors="replace"))
+    if size_bytes > bytes_max:
+        raise TooLarge(
+            f"{where}: key {key[:20]!r}... has {size_bytes} bytes; "
+            f"{bytes_max} are allowed (key_bytes_max)"
+        )

@@ -1,0 +1,61 @@
+"""The watch of a map: its changes, and what it holds when changes were missed.
+
+The client's half, for `map.py`; driven by `_watch.py`. No clock, no randomness, and no I/O but what
+the resource does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Generic, Literal, TypeVar, cast
+
+from folkmoot.core.errors import TooLarge
+from folkmoot.primitives.maps.map_listing import EVENTS, read_range
+from folkmoot.primitives.maps.map_types import Changed, Deleted, Range
+from folkmoot.primitives.values.encoding import Values
+from folkmoot.primitives.watching.subscription_table import PREFIX, PREFIX_LENGTH_MAX
+from folkmoot.primitives.watching.watch import Resync, WatchBacklog, WatchEvent
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
+
+
+class MapSource(Generic[V]):
+    """A range of a map, for its watches: what an event means, and what the range holds now."""
+
+    events: Mapping[str, bool] = EVENTS
+
+    def __init__(self, resource: ResourceHandle, where: Range, values: Values[V]) -> None:
+        """Raises TooLarge for a prefix that no filter can have."""
+        if len(where.prefix) > PREFIX_LENGTH_MAX and where.filter()[0] == PREFIX:
+            raise TooLarge(
+                f"a prefix of {len(where.prefix)} characters: {PREFIX_LENGTH_MAX} can be watched, "
+                "so watch a shorter one, or a single key"
+            )
+        self.filter = where.filter()
+        self.resource = resource
+        self.where = where
+        self.values = values
+
+    def change(self, event: WatchEvent) -> MapChange[V]:
+        """Return what the reader of a watch gets."""
+        if event.kind == "cleared":
+            return Resync({}, event.index)
+        key, old = event.payload[0], event.payload[-1]
+        was = None if old is None else self.values.decode_among(key, old)
+        if event.kind == "set":
+            value = self.values.decode_among(key, event.payload[1])
+            return Changed(key, value, was, event.index)
+        reason = cast('Literal["removed", "expired", "left"]', event.kind)
+        return Deleted(key, cast("V", was), reason, event.index)
+
+    async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
+        """Read the range at one index >= `since`."""
+        found, revision = await read_range(self.resource, self.where, since, backlog)
+        read = self.values.decode_among
+        # A range may leave out keys that a page has: see `registry.py`.
+        values = {key: read(key, value) for key, value in found.items() if key in self.where}
+        return Resync(values, revision)

@@ -1,0 +1,132 @@
+"""SortedMap: a map that is asked for what lies at its ends, or next to a key.
+
+All that a map promises holds here as well. Keys are in the order of their code points: write
+numbers and times so that this is theirs, as in f"{number:012}" and `time.isoformat()`.
+
+The machine behind it is in `sorted_map_machine.py`.
+"""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar, Unpack
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.maps.map import Map
+from folkmoot.primitives.maps.sorted_map_machine import SortedMapMachine
+
+V = TypeVar("V")
+
+
+@instead({"with": "await m.get(key)", "await": "await m.get(key)", "min": "await m.first()"})
+class SortedMap(Map[V], Generic[V]):
+    """A `Map` with lookups by key order.
+
+    Create one with `cluster.sorted_map(name)`. Keys sort by code point, so pad numbers with zeros.
+    """
+
+    async def first(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the smallest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(None, above=True, inclusive=True, **options)
+
+    async def last(self, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the largest key.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(None, above=False, inclusive=True, **options)
+
+    async def floor(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the largest key less than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(key, above=False, inclusive=True, **options)
+
+    async def ceiling(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the smallest key greater than or equal to `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(key, above=True, inclusive=True, **options)
+
+    async def lower(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the largest key less than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(key, above=False, inclusive=False, **options)
+
+    async def higher(self, key: str, **options: Unpack[ReadOptions]) -> tuple[str, V] | None:
+        """Find the entry with the smallest key greater than `key`.
+
+        Args:
+            key: The key to compare with. It need not exist.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._nearest(key, above=True, inclusive=False, **options)
+
+    async def pop_first(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
+        """Remove the entry with the smallest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._pop_end(last=False, **options)
+
+    async def pop_last(self, **options: Unpack[WriteOptions]) -> tuple[str, V] | None:
+        """Remove the entry with the largest key. Watchers receive `Deleted`.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            A `(key, value)` pair, or `None` if there is no such entry.
+        """
+        return await self._pop_end(last=True, **options)
+
+    async def _nearest(
+        self, key: str | None, *, above: bool, inclusive: bool, **options: Unpack[ReadOptions]
+    ) -> tuple[str, V] | None:
+        wanted = None if key is None else self._key(key)
+        found, _ = await self._read(SortedMapMachine.nearest, wanted, above, inclusive, **options)
+        return None if found is None else (found[0], self._values.decode(*found))
+
+    async def _pop_end(
+        self, *, last: bool, **options: Unpack[WriteOptions]
+    ) -> tuple[str, V] | None:
+        revision, key, data = await self._write(SortedMapMachine.pop_end, last, **options)
+        self._revision = max(self._revision, revision)
+        return None if key is None or data is None else (key, self._values.decode(key, data))

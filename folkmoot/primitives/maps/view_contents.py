@@ -1,0 +1,201 @@
+"""The read side of local views, shared by the async and sync APIs. No I/O and no locks.
+
+Each revision is a new dict, so a reader on any thread sees whole writes. A value is decoded by its
+first reader. An immutable result replaces the `Encoded` in that dict; a mutable one is copied for
+each read, so no caller can modify what another reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Set, ValuesView
+from functools import partial
+from typing import Any, Generic, TypeVar, overload
+
+import attrs
+
+from folkmoot.core.util.immutability import is_flat, is_immutable
+from folkmoot.primitives.values.encoding import DecodeError, Values
+
+V = TypeVar("V")
+D = TypeVar("D")
+
+
+class Encoded:
+    """A value that is unread, mutable or undecodable."""
+
+    __slots__ = ("_copy", "_data", "_values")
+
+    def __init__(self, data: bytes, values: Values[Any]) -> None:
+        self._data, self._values = data, values
+        self._copy: Callable[[], Any] | None = None
+
+    def read(self, items: dict[str, Any], key: str) -> Any:
+        """Decode it, and store the result in `items` if readers can share it."""
+        if self._copy is not None:
+            return self._copy()
+        value = self._values.decode(key, self._data)
+        if is_immutable(value):
+            items[key] = value
+        elif is_flat(value):
+            self._copy = value.copy().copy
+        else:
+            self._copy = partial(self._values.decode, key, self._data)
+        return value
+
+    def read_among(self, items: dict[str, Any], key: str) -> Any:
+        """Like `read`, but return an `Undecodable` instead of raising."""
+        try:
+            return self.read(items, key)
+        except DecodeError:
+            return self._values.decode_among(key, self._data)
+
+
+@attrs.frozen
+class State:
+    """A view's contents at one revision."""
+
+    items: dict[str, Any]
+    revision: int
+
+
+class Deferred:
+    """Stands in for a `State` that must be opened first, or whose absence is an error.
+
+    This keeps all checks out of the read path of an open view.
+    """
+
+    def __init__(self, resolve: Callable[[], State]) -> None:
+        self.resolve = resolve
+
+    @property
+    def items(self) -> dict[str, Any]:
+        """The items of the resolved state."""
+        return self.resolve().items
+
+    @property
+    def revision(self) -> int:
+        """The revision of the resolved state."""
+        return self.resolve().revision
+
+
+class Contents:
+    """The base of views and their snapshots."""
+
+    _state: State | Deferred
+
+    @property
+    def revision(self) -> int:
+        """The contents include every write up to this revision, and no later one."""
+        return self._state.revision
+
+
+class _Keys(Contents):
+    def __contains__(self, key: object) -> bool:
+        return key in self._state.items
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(self._state.items))
+
+    def __len__(self) -> int:
+        return len(self._state.items)
+
+
+class MapContents(_Keys, Mapping[str, V]):
+    """A read-only mapping, in key order."""
+
+    def __getitem__(self, key: str) -> V:
+        items = self._state.items
+        value = items[key]
+        return value.read(items, key) if type(value) is Encoded else value  # type: ignore[no-any-return]
+
+    @overload
+    def get(self, key: str, /) -> V | None: ...
+    @overload
+    def get(self, key: str, /, default: V | D) -> V | D: ...
+    def get(self, key: str, default: object = None) -> object:
+        """Return a key's value, or `default` if the key is absent.
+
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        items = self._state.items
+        value = items.get(key, default)
+        return value.read(items, key) if type(value) is Encoded else value
+
+    def items(self) -> ItemsView[str, V]:
+        """Return the items of one revision. A value that cannot be decoded is an `Undecodable`."""
+        return self._decoded().items()
+
+    def values(self) -> ValuesView[V]:
+        """Return the values of one revision. One that cannot be decoded is an `Undecodable`."""
+        return self._decoded().values()
+
+    def snapshot(self) -> ViewSnapshot[V]:
+        """Return the current contents as a mapping that never changes. Copies nothing."""
+        state = self._state
+        return ViewSnapshot(state.resolve() if isinstance(state, Deferred) else state)
+
+    def _decoded(self) -> dict[str, V]:
+        items = self._state.items
+        return {
+            key: value.read_among(items, key) if type(value := items[key]) is Encoded else value
+            for key in sorted(items)
+        }
+
+
+class ViewSnapshot(MapContents[V]):
+    """A read-only mapping with the contents of a view at one revision."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+
+    def __repr__(self) -> str:
+        return f"<snapshot of {len(self)} keys at revision {self.revision}>"
+
+
+class SetContents(_Keys, Set[str]):
+    """A read-only set, in sorted order."""
+
+    def snapshot(self) -> frozenset[str]:
+        """Return the elements of one revision."""
+        return frozenset(self._state.items)
+
+    def isdisjoint(self, other: Iterable[Any]) -> bool:
+        """Return whether the set contains none of the given elements.
+
+        Args:
+            other: The elements to look for.
+        """
+        return self._state.items.keys().isdisjoint(other)
+
+    @classmethod
+    def _from_iterable(cls, elements: Iterable[D]) -> frozenset[D]:
+        return frozenset(elements)
+
+
+class ValueContents(Contents, Generic[V]):
+    """A read-only value."""
+
+    @overload
+    def get(self) -> V | None: ...
+    @overload
+    def get(self, default: D) -> V | D: ...
+    def get(self, default: object = None) -> object:
+        """Return the value, or `default` if it is unset.
+
+        Args:
+            default: The result if the value is unset.
+
+        Raises:
+            DecodeError: The stored value cannot be decoded.
+        """
+        items = self._state.items
+        value = items.get("", default)
+        return value.read(items, "") if type(value) is Encoded else value
+
+    def __bool__(self) -> bool:
+        raise TypeError("a view of a value has no truth value: test view.get() instead")

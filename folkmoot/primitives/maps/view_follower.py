@@ -1,0 +1,243 @@
+"""Keeps a local copy of a range of a map current, from a watch.
+
+A transaction's commands have separate revisions, and their events can arrive in separate frames
+with nothing to mark the last. A read, however, never falls inside a transaction, and its response
+follows all earlier events. So each burst of events is confirmed with one small read, and the copy
+advances only to the revisions of reads.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NoReturn
+
+import anyio
+
+from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
+from folkmoot.core.runtime import real_time
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.types import ConnectionState, Duration, integer, seconds
+from folkmoot.primitives.maps.map_listing import read_range
+from folkmoot.primitives.maps.map_watch import MapSource
+from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
+from folkmoot.primitives.watching.callbacks import CLOSED, next_item
+from folkmoot.primitives.watching.watch import BatchWatch, Watch, WatchBacklog, WatchEvent
+
+_ENTRY_BYTES = 250
+"""The approximate memory of an entry, apart from its key and encoded value."""
+_CODEC_CHECK_S = 1.0
+_POLL_S = 0.25
+"""How often `wait_for` asks about a revision that the cluster has not reached."""
+
+
+def _size(key: str, data: bytes) -> int:
+    return len(key) + len(data) + _ENTRY_BYTES
+
+
+class _Copy:
+    """The source of a view's watch. It turns listings and events into states."""
+
+    def __init__(self, source: MapSource[Any], max_bytes: int) -> None:
+        self.events, self.filter = source.events, source.filter
+        self._source = source
+        self._max_bytes = max_bytes
+        self.clear()
+
+    def clear(self) -> None:
+        self._items: dict[str, Any] = {}
+        self._data: dict[str, bytes] = {}
+        self._bytes = 0
+        self._codec = self._source.values.name
+
+    @property
+    def has_new_codec(self) -> bool:
+        return self._codec != self._source.values.name
+
+    def change(self, event: WatchEvent) -> NoReturn:
+        raise NotImplementedError(f"a view applies batches, not the single event {event}")
+
+    async def present(self, since: int, backlog: WatchBacklog) -> State:
+        source, loaded = self._source, 0
+
+        def count(keys: list[str], values: list[bytes]) -> None:
+            nonlocal loaded
+            loaded += sum(map(_size, keys, values))
+            self._check(loaded)
+
+        self.clear()
+        found, revision = await read_range(
+            source.resource, source.where, since, backlog, on_page=count
+        )
+        for key, data in found.items():
+            self._set(key, data)
+        self._check(self._bytes)
+        return State(self._items, revision)
+
+    def apply(self, events: list[WatchEvent], revision: int) -> State:
+        if self.has_new_codec:
+            values = self._source.values
+            self._items = {key: Encoded(data, values) for key, data in self._data.items()}
+            self._codec = values.name
+        elif events:
+            self._items = self._items.copy()
+        for event in events:
+            if event.kind == "cleared":
+                self.clear()
+            elif event.kind == "set":
+                self._set(*event.payload[:2])
+            else:
+                self._remove(event.payload[0])
+        self._check(self._bytes)
+        return State(self._items, revision)
+
+    def _set(self, key: str, data: bytes) -> None:
+        if key in self._source.where:
+            old = self._data.get(key)
+            self._bytes += _size(key, data) if old is None else len(data) - len(old)
+            self._items[key], self._data[key] = Encoded(data, self._source.values), data
+
+    def _remove(self, key: str) -> None:
+        if key in self._data:
+            self._bytes -= _size(key, self._data.pop(key))
+            del self._items[key]
+
+    def _check(self, size: int) -> None:
+        if size > self._max_bytes:
+            raise LimitExceeded(
+                f"the view of {self._source.resource.name!r} needs at least {size} bytes, but "
+                f"max_bytes is {self._max_bytes}: raise max_bytes or cache fewer keys"
+            )
+
+
+class Follower:
+    """The task behind a view. Its attributes and properties can be read from any thread."""
+
+    def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
+        """Follow the range of `watch`, which itself is never entered."""
+        source = watch.source
+        assert isinstance(source, MapSource), f"{watch!r} is not a watch of a map"
+        self._resource, self._client = source.resource, source.resource.client
+        self._copy = _Copy(source, integer(max_bytes, "max_bytes", 1))
+        self._timeout = None if timeout is None else seconds(timeout)
+        self._watch = BatchWatch(self._resource, self._copy, self._copy.apply)
+        self._is_current = self._is_closed = False
+        self._changed: anyio.Event | None = None
+        self.state: State | Deferred = Deferred(self._raise_unavailable)
+        self.error: Exception | None = None
+        self.publish: Callable[[State | Deferred], object] = bool
+        """Receives each new `state`."""
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the copy is known not to be following the cluster."""
+        return (
+            not self._is_current
+            or self._watch.is_reloading
+            or self._client.state is not ConnectionState.CONNECTED
+            or self._client.is_overdue()
+        )
+
+    async def open(self) -> None:
+        """Load the contents and start following them. Does nothing if it is open."""
+        if isinstance(self.state, State):
+            return
+        if self._is_closed:
+            self._raise_unavailable()
+        message = f"{self!r} was not loaded within the timeout"
+        try:
+            with self._deadline(self._timeout).limit(message, self._client):
+                await self._watch.__aenter__()
+                state = await anext(self._watch)
+            self._client.start_task(self._run)
+            self._client.start_task(self._follow_codec)
+        except BaseException:
+            self.close()
+            raise
+        self._resource.listen(self)
+        self._update(state, None)
+
+    def close(self, error: Exception | None = None) -> None:
+        """Stop, and make reads raise `error` or ClosedError. Idempotent."""
+        if not self._is_closed:
+            self._is_closed = True
+            self._watch.close()
+            self._copy.clear()
+            self._resource.unlisten(self)
+            self._update(Deferred(self._raise_unavailable), error)
+
+    async def wait_for(self, revision: int | None, timeout: Duration | None) -> None:
+        """Wait until the copy includes a revision, or everything committed so far."""
+        wanted = "the latest revision" if revision is None else f"revision {revision}"
+        deadline, current = self._deadline(timeout), self.state.revision
+        if revision is not None and integer(revision, "revision", 0) <= current:
+            return
+        with deadline.limit(f"{self!r} did not reach {wanted} within the timeout", self._client):
+            committed = await Retry(self._client, deadline).run(self._committed)
+            revision = committed if revision is None else revision
+            while self.state.revision < revision:
+                if self.error is not None:
+                    raise self.error.with_traceback(None)
+                self._changed = changed = self._changed or anyio.Event()
+                if committed >= revision:
+                    self._watch.advance()  # no event comes for a write to other keys
+                    await changed.wait()
+                else:
+                    with real_time.move_on_after(_POLL_S):
+                        await changed.wait()
+                    committed = await Retry(self._client, deadline).run(self._committed)
+
+    def on_state(self, state: ConnectionState, cause: str) -> None:
+        """Stay stale after a reconnection until the missed events have been applied."""
+        self._is_current = False
+        self._watch.advance()
+
+    def on_event(self, index: int, kind: str, payload: object) -> None:
+        """Ignore the event, which the watch receives too."""
+
+    def _deadline(self, timeout: Duration | None) -> Deadline:
+        return Deadline(self._client.default_timeout_s if timeout is None else timeout)
+
+    async def _committed(self) -> int:
+        _, index = await self._client.directory.query(Directory.owes_resync, self._resource.name)
+        return index
+
+    async def _run(self) -> None:
+        try:
+            with suppress(*CLOSED):
+                while True:
+                    self._update(await next_item(self._watch, self._client, self._fail), None)
+        except Exception as error:  # noqa: BLE001 - raised by reads
+            self._client.log_error(repr(self), error)
+            self.close(error)
+        finally:
+            self.close()
+
+    async def _follow_codec(self) -> None:
+        """Decode again if the resource's codec record changes, which is no event of a watch."""
+        while not self._is_closed:
+            if self._copy.has_new_codec:
+                self._watch.advance()
+            await anyio.sleep(_CODEC_CHECK_S)
+
+    def _fail(self, error: Exception) -> None:
+        self._update(self.state, error)
+
+    def _update(self, state: State | Deferred, error: Exception | None) -> None:
+        self.state, self.error = state, error
+        self.publish(state)
+        self._is_current = error is None and not self._is_closed
+        changed, self._changed = self._changed, None
+        if changed is not None:
+            changed.set()
+
+    def _raise_unavailable(self) -> NoReturn:
+        if self.error is not None:
+            raise self.error.with_traceback(None)
+        if self._is_closed:
+            raise ClosedError(f"{self!r} is closed: call cached() again")
+        raise UsageError(f"{self!r} is not loaded: use `async with ... as view`, or await it")
+
+    def __repr__(self) -> str:
+        return f"<view of {self._resource.type_name} {self._resource.name!r}>"

@@ -1,0 +1,81 @@
+"""Live local views, returned by `cached()`."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import Any, Self, TypeVar
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.types import Duration
+from folkmoot.primitives.maps.view_contents import Contents, MapContents, SetContents, ValueContents
+from folkmoot.primitives.maps.view_follower import Follower
+from folkmoot.primitives.watching.watch import Watch
+
+V = TypeVar("V")
+
+VIEW_BYTES = 64 << 20
+
+
+@instead({"with": "async with resource.cached() as view:"})
+class View(Contents):
+    """A local copy that follows the cluster. Await it or enter it with `async with` to load it."""
+
+    def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
+        self._follower = Follower(watch, max_bytes, timeout)
+        self._follower.publish = partial(setattr, self, "_state")
+        self._state = self._follower.state
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether updates are interrupted. Reads then return the last known contents."""
+        return self._follower.is_stale
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that prevents updates, if any. A lost connection is not an error."""
+        return self._follower.error
+
+    async def wait_for(
+        self, revision: int | None = None, *, timeout: Duration | None = None
+    ) -> None:
+        """Wait until the view includes every write up to a revision.
+
+        Args:
+            revision: The revision of a write to any resource. `None` means the latest.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            LimitExceeded: The contents have outgrown `max_bytes`.
+        """
+        await self._follower.wait_for(revision, timeout)
+
+    def close(self) -> None:
+        """Unsubscribe and free the contents. Later reads raise `ClosedError`. Idempotent."""
+        self._follower.close()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        await self._follower.open()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self.close()
+
+    def __repr__(self) -> str:
+        return repr(self._follower)
+
+
+class MapView(View, MapContents[V]):
+    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O."""
+
+
+class SetView(View, SetContents):
+    """A live, read-only set. Any thread can read it, without I/O."""
+
+
+class ValueView(View, ValueContents[V]):
+    """A live, read-only value. Any thread can read it, without I/O."""

@@ -1,0 +1,129 @@
+"""The order of a queue's items: by priority and age, and one at a time of those with the same key.
+
+Pure: no I/O, no clock, no randomness. It lives inside the queue's machine, which says when an item
+is free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import attrs
+
+from folkmoot.core.util.sorted_keys import SortedKeys
+
+Rank = tuple[int, int, int]
+
+
+@attrs.define(eq=False)
+class Item:
+    """One item. Its id is the index of the entry that put it."""
+
+    id: int
+    entry: int
+    """The index of the entry that its value is owed to."""
+    value: bytes
+    priority: int
+    key: str
+    order: int
+    """Its place among equals: the id, or the index of the entry that let it begin anew."""
+    tries: int = 0
+    """How often it was delivered."""
+    returned: int = 0
+    """The index of the entry that gave it back last, if any."""
+    is_delayed: bool = False
+    is_free: bool = False
+    """Whether it is neither delayed, nor delivered, nor dead."""
+    older: Item | None = None
+    younger: Item | None = None
+    """Those next to it with the same key."""
+    due: int = 0
+    """The log time at which its delay ends, while it is delayed."""
+
+    def rank(self) -> Rank:
+        """Return its place among those that are ready, the least first."""
+        return -self.priority, self.order, self.id
+
+
+class QueueOrder:
+    """Which items are ready, and in which order.
+
+    - `_ready` has the ranks of those that are free, and the first with their key.
+    - `_oldest` and `_youngest` are the ends of the chain of each key.
+    """
+
+    def __init__(self) -> None:
+        self._ready: SortedKeys[Rank] = SortedKeys()
+        self._oldest: dict[str, Item] = {}
+        self._youngest: dict[str, Item] = {}
+
+    def first(self) -> int | None:
+        """Return the id of the item that is next; None: none is ready."""
+        first = self._ready.first()
+        return None if first is None else first[2]
+
+    def ready(self) -> Iterator[int]:
+        """Go through the ids of those that are ready, in order; nothing may change meanwhile."""
+        first = self._ready.first()
+        if first is not None:
+            for rank in self._ready.walk(first):
+                yield rank[2]
+
+    def free(self, item: Item) -> None:
+        """Let an item be free, and ready if it is the first with its key."""
+        item.is_free = True
+        if self._is_first(item):
+            self._ready.add(item.rank())
+
+    def take(self, item: Item) -> None:
+        """Let an item that was free not be so any more. It keeps its place in front of its key."""
+        if self._is_first(item):
+            self._ready.remove(item.rank())
+        item.is_free = False
+
+    def enter(self, item: Item) -> None:
+        """Put an item into its place among those with its key. It is not free yet."""
+        key = item.key
+        if not key:
+            return
+        older, younger = self._youngest.get(key), None
+        while older is not None and older.order > item.order:  # only in a restore
+            older, younger = older.older, older
+        item.older, item.younger = older, younger
+        if younger is None:
+            self._youngest[key] = item
+        else:
+            younger.older = item
+        if older is None:
+            self._oldest[key] = item
+            if younger is not None and younger.is_free:
+                self._ready.remove(younger.rank())
+        else:
+            older.younger = item
+
+    def leave(self, item: Item) -> None:
+        """Let the next item with the same key be ready, if this one, which is not free, was the
+        first.
+        """
+        key, older, younger = item.key, item.older, item.younger
+        if not key:
+            return
+        item.older = item.younger = None
+        if older is not None:
+            older.younger = younger
+        elif younger is not None:
+            self._oldest[key] = younger
+            if younger.is_free:
+                self._ready.add(younger.rank())
+        else:
+            del self._oldest[key]
+        if younger is not None:
+            younger.older = older
+        elif older is not None:
+            self._youngest[key] = older
+        else:
+            del self._youngest[key]
+
+    def _is_first(self, item: Item) -> bool:
+        """Say whether no older item with the same key is in its way."""
+        return not item.key or self._oldest[item.key] is item

@@ -1,0 +1,560 @@
+"""Queue: items that wait for workers, each done by one, and done again by another if it dies.
+
+WHAT IT PROMISES. An item that was put is delivered until a worker acknowledges it. It has one
+worker at a time, with a fencing token; if the worker's session ends, or its code fails, the item
+comes again. So work is done at least once, and never forgotten. Of items with the same `key` the
+next comes when the one before is done, in the order in which they were put.
+
+GUARDED CODE. The body under a task is cancelled before another worker can have the item, as under a
+lock (see `_guarded_grant.py`).
+
+The machine behind it is in `queue_machine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
+
+import anyio
+import attrs
+
+from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    ClosedError,
+    FolkmootError,
+    LimitExceeded,
+    OperationTimeout,
+    OutcomeUnknown,
+    TaskLost,
+    TaskTimeout,
+    UsageError,
+    WouldBlock,
+    text_of,
+)
+from folkmoot.core.types import Duration, check_text, integer, seconds
+from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.base.guarded_grant import (
+    Grant,
+    Guarded,
+    WrongFunction,
+    call_with,
+    check_function,
+    claim_of,
+)
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.messaging.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
+from folkmoot.primitives.values.encoding import Codec, CodecName, Values
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+
+
+def _token(answer: Any) -> int:
+    token: int = answer[0]
+    return token
+
+
+RETRY_DELAY_MAX_S = 3600.0
+REASON_BYTES = 200
+
+
+@attrs.frozen
+class QueueItem(Generic[V]):
+    """A waiting, delayed or dead-lettered queue item."""
+
+    id: int
+    value: V
+    attempts: int
+    """Number of deliveries so far."""
+    reason: str
+    """For a dead-lettered item, the reason for its last failure."""
+    delay: float = attrs.field(default=0.0, kw_only=True, eq=False)
+    """For a delayed item, the seconds of log time until it is ready."""
+
+
+@attrs.frozen
+class QueueDescription:
+    """The item counts, workers and limits of a queue."""
+
+    ready: int
+    """Items awaiting delivery, including those blocked by an older item with the same key."""
+    delayed: int
+    delivered: int
+    dead: int
+    waiting: int
+    """Number of consumers waiting for an item."""
+    delivered_to: tuple[tuple[int, str, int], ...]
+    """`(session, client name, item ID)` for the first items in progress."""
+    size_max: int
+    """The current size limit. See `Queue.configure()`."""
+    attempts_max: int
+    """The current limit on deliveries per item."""
+
+
+class Task(Grant, Generic[V]):
+    """The grant for a queue item that is being processed.
+
+    `async with task` acknowledges the item if the block succeeds, and fails it if the block raises
+    an `Exception`. Any other interruption puts the item back without counting the attempt.
+    """
+
+    def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
+        super().__init__(holding)
+        self._retry_delay_s = retry_delay_s
+        answer = holding.answer if _token(holding.answer) else holding.note
+        self.id: int = answer[1]
+        """The item's ID, as returned by `Queue.put()`."""
+        self.attempt: int = answer[2]
+        """The number of this delivery, starting at 1."""
+        self._values = values
+        self._data: bytes | None = answer[3]
+
+    @cached_property
+    def value(self) -> V:
+        """The item's value, or an `Undecodable` if it cannot be decoded."""
+        return self._values.decode_among("", self._data or b"")
+
+    async def load(self, timeout_s: float | None) -> None:
+        """Ask for a value that was too large to come by itself: before the task is handed out.
+
+        Raises TaskTimeout, having given the item back, and TaskLost.
+        """
+        if self._data is not None:
+            return
+        query = self._claim.resource.query
+        try:
+            self._data, _ = await query(QueueMachine.value, self.token, timeout=timeout_s)
+            self.check()
+            if self._data is None:
+                raise TaskLost(f"the item of {self!r} was taken back")
+        except BaseException as error:
+            with anyio.CancelScope(shield=True), suppress(FolkmootError):
+                await self.put_back()
+            if isinstance(error, OperationTimeout | OutcomeUnknown):
+                raise TaskTimeout(
+                    f"timed out fetching the item's value, so it was put back: {error}"
+                ) from error
+            raise
+
+    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
+        if self._claim.ending is not None:
+            return UNUSED
+        if isinstance(error, Exception):
+            return self._failure(None, False, text_of(error, repr))
+        return None if error is None else UNUSED
+
+    async def release(self) -> None:
+        """Acknowledge the item and remove it from the queue.
+
+        Raises:
+            NotHeld: The item was lost before it was acknowledged.
+        """
+        await super().release()
+
+    async def fail(
+        self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
+    ) -> None:
+        """Schedule the item for a retry, or dead-letter it if no attempts remain.
+
+        Args:
+            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
+                each attempt, up to one hour.
+            is_hopeless: Dead-letter the item immediately.
+            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+
+        Raises:
+            NotHeld: The item was already lost.
+        """
+        await self._release(self._failure(delay, bool(is_hopeless), reason))
+
+    async def put_back(self) -> None:
+        """Return the item for immediate redelivery without counting the attempt."""
+        await self._release(UNUSED)
+
+    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
+        if delay is None:
+            delay_s = min(self._retry_delay_s * 2.0 ** min(self.attempt - 1, 60), RETRY_DELAY_MAX_S)
+        else:
+            delay_s = seconds(delay, "delay")
+        text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
+        return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
+
+
+@instead(
+    {
+        "with": "async with queue.take() as task:",
+        "async with": "async with queue.take() as task:",
+        "await": "await queue.get()",
+        "for": "async with queue.take() as task:",
+        "async for": "async with queue.take() as task:",
+        "put_nowait": "await queue.put(value)",
+        "get_nowait": "await queue.get(timeout=0)",
+        "qsize": "await queue.size()",
+        "task_done": "async with queue.take() as task:",
+    }
+)
+class Queue(Proxy, Generic[V]):
+    """A distributed work queue with at-least-once delivery.
+
+    Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
+    again if that worker fails or its session ends.
+    """
+
+    _words = ClaimKind(
+        "task of",
+        TaskLost,
+        TaskTimeout,
+        _token,
+        QueueMachine.withdraw,
+        QueueMachine.ack,
+        is_exclusive=False,
+        withdraws_on_close=True,
+    )
+    _waits_by = ("obtain", "get")
+    _ends_with: ClassVar[Mapping[str, tuple[str, str]]] = {"get": ("obtain", "_got")}
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        type: type[V] | object = None,
+        *,
+        codec: CodecName | Codec[V] = "msgpack",
+        retry_delay: Duration = 1,
+    ) -> None:
+        super().__init__(resource)
+        self._retry_delay_s = seconds(retry_delay, "retry_delay")
+        self._values: Values[V] = Values(
+            type,
+            codec,
+            bytes_max=lambda: resource.client.limits.value_bytes_max,
+            where=f"queue {resource.name!r}",
+        )
+
+    @staticmethod
+    def configuration(size: int | None = None, attempts: int | None = None) -> dict[str, int]:
+        """Return what a queue is made with of at most `size` items, each tried so often."""
+        config = {"size": size, "attempts": attempts}
+        found = {
+            name: integer(value, name, 0) for name, value in config.items() if value is not None
+        }
+        QueueMachine(found)
+        return found
+
+    async def put(
+        self,
+        value: V,
+        *,
+        priority: int = 0,
+        delay: Duration | None = None,
+        key: str = "",
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Add an item to the queue.
+
+        Args:
+            value: The item's value.
+            priority: Items with a higher priority are delivered first.
+            delay: Seconds before the item can be delivered.
+            key: Items with the same non-empty key are processed one at a time, in order.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The item's ID.
+
+        Raises:
+            LimitExceeded: The queue is full.
+        """
+        check_text(key, "key")
+        data = self._values.encode("", value)
+        delay_ms = 0 if delay is None else round(seconds(delay, "delay") * 1000)
+        rank = integer(priority, "priority")
+        return await self._write(QueueMachine.put, data, rank, delay_ms, key, **options)
+
+    def take(self, *, timeout: Duration | None = None) -> Guarded[Task[V]]:
+        """Process the next item in an `async with` block.
+
+        The item is acknowledged if the block succeeds. If the block raises, the item fails as with
+        `Task.fail()`. If the session is lost, the block is cancelled.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            An async context manager that yields the `Task`.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            TaskLost: The item was lost before the block ended.
+        """
+        return Guarded(lambda: self.obtain(timeout=timeout), f"{self!r}.take()")
+
+    async def run(
+        self, function: Callable[[Task[V]], Awaitable[object]], *, ends_on_error: bool = False
+    ) -> None:
+        """Process items one at a time, forever.
+
+        Each item is handled as in `take()`. The loop resumes after session expiry, an outage or a
+        full disk.
+
+        Args:
+            function: Called with each `Task`. An exception fails the item.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
+        """
+        check_function(function)
+        retry = Retry(self._client, NO_DEADLINE, also=(LimitExceeded, TaskLost))
+        while True:
+            task: Task[V] | None = None
+            try:
+                async with self.take() as task:
+                    await call_with(function, task)
+                retry.succeeded()
+            except Exception as error:
+                if task is not None and not task.is_over_by(error):
+                    if ends_on_error or isinstance(error, WrongFunction):
+                        raise
+                    self._client.log_error(f"item {task.id} of {self!r}", error)
+                if task is None or retry.covers(error):
+                    await retry.after(error)
+
+    async def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
+        """Take the next item without guarding a block.
+
+        Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
+        `put_back()`, or the session ends.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The `Task` for the item.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+        """
+        resource, claim, left = (
+            self._resource,
+            Claim(self._resource, self._words),
+            Deadline(timeout),
+        )
+        acquisition = Acquisition(claim, timeout, grace_s=0.0)  # the machine has no timeouts
+        await acquisition.obtain(lambda ms: resource.send(QueueMachine.take, claim.key, ms != 0))
+        task = Task(claim, self._values, self._retry_delay_s)
+        await task.load(left.seconds(at_least=LAST_ANSWER_S))
+        return task
+
+    async def get(self, *, timeout: Duration | None = None) -> V:
+        """Take the next item and acknowledge it immediately.
+
+        Cancelling the call consumes nothing, but the item is lost if the process crashes or is
+        interrupted before using it. `take()` avoids that. The acknowledgement is sent in the
+        background; if the session ends first, the item is delivered again.
+
+        Args:
+            timeout: Seconds to wait for an item. `None` means no limit.
+
+        Returns:
+            The item's value.
+
+        Raises:
+            TaskTimeout: No item arrived within the timeout.
+            WouldBlock: `timeout` is 0 and no item is ready.
+        """
+        try:
+            task = await self.obtain(timeout=timeout)
+        except TaskTimeout as error:
+            if timeout is not None and seconds(timeout) == 0:
+                raise WouldBlock(
+                    f"{self!r} has no item ready; use a timeout above 0 to wait"
+                ) from error
+            raise
+        return await self._got(task)
+
+    async def _got(self, task: Task[V]) -> V:
+        """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
+        if self._client.is_ending:
+            await task.put_back()
+            raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
+        if task.held:  # a hand-over ends it in the step in which it begins
+            claim_of(task).release_nowait()
+        else:
+            await task.release()  # which raises that it is lost, or waits for a hand-over to say so
+        return task.value
+
+    async def size(self, **options: Unpack[ReadOptions]) -> int:
+        """Return the number of ready and delayed items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found = await self.describe(**options)
+        return found.ready + found.delayed
+
+    async def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
+        """Look at the next deliverable items without taking them.
+
+        Args:
+            count: Maximum number of items, from 1 to 1,000.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Returns:
+            The items in delivery order. Large values can shorten the list, but not to zero.
+        """
+        count = integer(count, "count", 1)
+        if count > NEXT_MAX:
+            raise UsageError(f"next(count={count}): the maximum is {NEXT_MAX}")
+        found, _ = await self._read(QueueMachine.next, count, **options)
+        return [self._item(told) for told in found]
+
+    async def delayed(
+        self, count: int | None = None, **options: Unpack[ReadOptions]
+    ) -> list[QueueItem[V]]:
+        """Return the items that wait for a delay or a retry, soonest first.
+
+        A long list is read in pages, so it is not an atomic snapshot.
+
+        Args:
+            count: Maximum number of items. `None` means all.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        wanted = SIZE_MAX if count is None else min(integer(count, "count", 1), SIZE_MAX)
+        found: dict[int, QueueItem[V]] = {}
+        due = last = 0
+        while missing := wanted - len(found):
+            with requires_upgrade("delayed()"):
+                answer, _ = await self._read(QueueMachine.delayed, due, last, missing, **options)
+            now, page = answer
+            if not page:
+                break
+            for due, row in page:
+                last = row[0]
+                found.pop(last, None)  # it may have been delayed again since an earlier page
+                found[last] = attrs.evolve(self._item(row), delay=max(0, due - now) / 1000)
+        return list(found.values())
+
+    async def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
+        """Return all dead-lettered items.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found: list[QueueItem[V]] = []
+        while True:
+            after = found[-1].id if found else 0
+            page, _ = await self._read(QueueMachine.dead, after, 1000, **options)
+            if not page:
+                return found
+            found += [self._item(told) for told in page]
+
+    async def retry(self, item: QueueItem[V] | int, **options: Unpack[WriteOptions]) -> bool:
+        """Move a dead-lettered item to the back of the queue and reset its attempts.
+
+        Args:
+            item: The item or its ID.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the item was among the dead letters.
+        """
+        number = item.id if isinstance(item, QueueItem) else integer(item, "item")
+        return await self._write(QueueMachine.retry, number, **options)
+
+    async def discard(
+        self,
+        item: QueueItem[V] | int | None = None,
+        *,
+        if_dead: bool = False,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Delete an item that is not in progress, or all dead-lettered items.
+
+        Args:
+            item: The item or its ID. `None` selects all dead-lettered items.
+            if_dead: Delete the item only if it is still dead-lettered.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of items deleted.
+        """
+        number = item.id if isinstance(item, QueueItem) else item
+        if if_dead and number is not None:
+            return await self._write(QueueMachine.discard_dead, number, **options)
+        return await self._write(QueueMachine.discard, number, **options)
+
+    async def limit(
+        self,
+        *,
+        size: int | None = None,
+        attempts: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the limits like `configure()`, including on servers that lack that method.
+
+        Args:
+            size: Maximum number of items. `None` keeps the current limit.
+            attempts: Maximum deliveries per item. `None` keeps the current limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        config = self.configuration(size, attempts)
+        await self._write(
+            QueueMachine.limit, config.get("size"), config.get("attempts"), timeout=timeout
+        )
+
+    async def configure(
+        self,
+        *,
+        size: int | None = None,
+        attempts: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the limits for all clients, until the queue is deleted.
+
+        Existing items stay, even beyond the new size. An item that has used up the new number of
+        attempts is dead-lettered at its next failure. Omitted settings stay as they are.
+
+        Args:
+            size: Maximum number of items.
+            attempts: Maximum deliveries per item, or 0 for no limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        changes = self.configuration(size, attempts)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await read_settings(self._read, options)
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
+        """Return the queue's item counts, workers and limits.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(QueueMachine.describe, **options)
+        delivered_to = tuple((session, name, item) for session, name, item in found["delivered_to"])
+        return QueueDescription(
+            found["ready"],
+            found["delayed"],
+            found["delivered"],
+            found["dead"],
+            found["waiting"],
+            delivered_to,
+            found["size_max"],
+            found["attempts_max"],
+        )
+
+    def _item(self, told: Told) -> QueueItem[V]:
+        number, data, attempts, reason = told
+        return QueueItem(number, self._values.decode_among("", data), attempts, reason)

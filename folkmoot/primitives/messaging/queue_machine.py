@@ -1,0 +1,620 @@
+"""The queue's replicated half: items that wait, that are being worked on, and that have failed.
+
+Pure: no I/O, no clock, no randomness. `queue.py` is the other half.
+
+An item is DELIVERED to one session at a time, under a fencing token, and gone once that has
+acknowledged it. It comes again when it is given back, or with the end of that session; after
+`attempts` deliveries it is DEAD, and kept apart. A delivery to a session that was overdue, and ends
+with it, does not count: of workers that die together, one after the other gets the item. Of items
+with the same key, only the oldest is ready.
+
+    commands   put(value, priority, delay_ms, key) -> id
+               take(request, waits) -> DELIVERY, or one with token 0 where there is none
+               ack(token)    nack(token, delay_ms, is_hopeless, reason)      withdraw(request)
+               retry(id) -> bool     discard(id or nil) -> count     discard_dead(id) -> count
+               limit(size, attempts)
+    queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
+               dead(after, limit) -> [[id, value, attempts, reason], ...]
+               delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
+    events     to who waited, as `_grant_queue.py` has it: grant [request, token, DELIVERY]
+               DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
+               then asked for by value(token): many of them at once would end the session
+
+An item is owed to the entry that put it: it is that entry's ordinal 0, and its delay the ordinal 1
+(see `Context.retain`). The entry that gave it back last likewise owns its attempts and its place,
+and a new delay; not its value, or a few bytes of log would have a compaction write it again. What
+became of it since is in the remainder: who has it, that it was delivered again, whether it is dead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Annotated, Any, ClassVar, Self, TypedDict
+
+from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
+from folkmoot.core.state.machine import (
+    ITEM_BYTES,
+    Context,
+    QueryContext,
+    RestoreContext,
+    Retention,
+    command,
+    frees,
+    needs,
+    operates,
+    query,
+)
+from folkmoot.core.state.signature import Between, Key, Milliseconds, Request, Size, Value
+from folkmoot.core.util.sorted_keys import SortedKeys
+from folkmoot.primitives.base.grant_queue import Tokens
+from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
+from folkmoot.primitives.base.waiting_machine import WaitList
+from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
+
+SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
+ATTEMPTS_DEFAULT = 10
+DEAD_MAX = 10_000
+"""Dead items that are kept; then the one that has been dead for longest goes."""
+DELIVERED_MAX = 10_000
+"""Items that are worked on at once."""
+PRIORITY_MAX = 1 << 31
+PAGE_BYTES_MAX = 256 << 10
+Priority = Annotated[int, Between(-PRIORITY_MAX, PRIORITY_MAX)]
+NEXT_MAX = 1000
+"""So many of those that come next are told."""
+Reason = Annotated[str, Size(256)]
+Items = Annotated[int, Between(1, SIZE_MAX)]
+Attempts = Annotated[int, Between(0, 1 << 30)]
+Told = tuple[int, bytes, int, str]
+"""An item for operators: id, value, attempts, and why it is dead."""
+INLINE_BYTES_MAX = 2048
+"""A longer value does not come with the event."""
+INLINE_COUNT_MAX = 256
+"""Nor does any to a session that works on more: events that it cannot keep would end it."""
+Delivery = tuple[int, int, int, bytes]
+NOTHING: Delivery = (0, 0, 0, b"")
+
+
+class QueueState(TypedDict):
+    """The answer of a queue's `describe`."""
+
+    ready: int
+    """Also those that wait for an older one with the same key."""
+    delayed: int
+    delivered: int
+    dead: int
+    waiting: int
+    """How many wait for an item."""
+    delivered_to: list[tuple[int, str, int]]
+    """Of the first: session, client's name, item."""
+    size_max: int
+    attempts_max: int
+
+
+class QueueMachine(ConfigurableMachine):
+    """Items by their ids, and what has become of each.
+
+    - Nobody waits while an item is ready, unless DELIVERED_MAX are worked on.
+    - `_delivered` has (session, request, item) by token; `_takers` has the token by session and
+      request.
+    """
+
+    type_name = "queue"
+    type_version = 2
+    """From version 2, `limit` keeps an idle queue even if it sets the initial values."""
+    can_be_tried = True
+    retention = Retention.ENTRIES
+    is_proven = True
+    configuration: ClassVar[Mapping[str, Any]] = {
+        "size": Items,
+        "attempts": Attempts,
+    }
+
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        """Take `size`, so many items at most, and `attempts`, after which one is dead; 0: never."""
+        super().__init__(config)
+        self._size: int = config.get("size", SIZE_DEFAULT)
+        self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
+        self._limits = self._size, self._attempts
+        self._is_pinned = False
+        """Whether `limit` has set a value, which would be lost if the queue were removed."""
+        self._items: dict[int, Item] = {}
+        self._size_bytes = 0
+        self._order = QueueOrder()
+        self._delayed = 0
+        self._due: SortedKeys[tuple[int, int]] = SortedKeys()
+        """The due time and ID of each delayed item."""
+        self._tried: dict[int, int] = {}
+        """How often an item was delivered, where that is not what its entry says."""
+        self._dead: dict[int, str] = {}
+        """Why they are, by id, in the order in which they died."""
+        self._delivered: dict[int, tuple[int, int, int]] = {}
+        self._takers: dict[int, dict[int, int]] = {}
+        self._unheard: set[int] = set()
+        """Tokens of the deliveries to sessions that were overdue."""
+        self._tokens = Tokens()
+        self._waits: WaitList[bool] = WaitList()
+        self._absent: set[int] = set()
+        """In a restore: items that are delivered."""
+        self._left_out = 0
+        """In a draft: how many items take room beside those that it has."""
+
+    @command
+    @needs("publish")
+    def put(
+        self,
+        context: Context,
+        value: Value,
+        priority: Priority = 0,
+        delay_ms: Milliseconds = 0,
+        key: Key = "",
+    ) -> int:
+        """Put an item at the end of those with its priority. Returns its id."""
+        self._check_room()
+        context.accept()
+        index = context.index
+        item = Item(index, index, value, priority, key, index)
+        self._items[index] = item
+        self._size_bytes += len(key) + len(value)
+        self._order.enter(item)
+        self._add(context, item, delay_ms)
+        self._serve(context)
+        return index
+
+    @command
+    @frees  # or the backlog that fills a disk could not be worked off; takers are bounded
+    @needs("consume")
+    def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
+        """Take the next item, or wait for one: then NOTHING is returned, and "grant" follows."""
+        if len(self._delivered) >= DELIVERED_MAX:
+            raise LimitExceeded(f"{DELIVERED_MAX} items are worked on already: try again later")
+        self._waits.check_new(context.session, request)
+        if request in self._takers.get(context.session, ()):
+            raise BadCommand(f"request {request} of session {context.session} has an item already")
+        if not context.lives(context.session, request):
+            return NOTHING  # another of several was fulfilled before
+        first = self._order.first()
+        if first is not None:
+            context.accept()
+            return self._deliver(context, context.session, request, self._items[first])
+        if waits:
+            self._waits.check_room()
+            context.accept()
+            self._waits.add(context.session, request, True)
+        return NOTHING
+
+    @command
+    @frees
+    @needs("consume")
+    def ack(self, context: Context, token: int) -> None:
+        """The item is done, and goes."""
+        self._drop(context, self._returned(context, token))
+        self._serve(context)
+
+    @command
+    @frees
+    @needs("consume")
+    def nack(
+        self,
+        context: Context,
+        token: int,
+        delay_ms: Milliseconds = 0,
+        is_hopeless: bool = False,
+        reason: Reason = "",
+    ) -> None:
+        """The item is to be delivered again, in its old place, after a delay; or it is dead."""
+        item = self._returned(context, token)
+        if is_hopeless or self._is_spent(item):
+            self._bury(context, item, reason)
+        else:
+            self._give_back(context, item, delay_ms)
+        self._serve(context)
+
+    @command
+    @frees
+    @needs("consume")
+    def withdraw(self, context: Context, request: int) -> bool:
+        """Take back a `take`: it waits no longer, or what it got is as if never taken."""
+        session = context.session
+        if (session, request) in self._waits.all:
+            context.accept()
+            self._waits.remove(session, request)
+            return True
+        token = self._takers.get(session, {}).get(request)
+        if token is None:
+            return False
+        item = self._returned(context, token)
+        self._count(item, -1)
+        self._order.free(item)
+        self._serve(context)
+        return True
+
+    @command
+    def retry(self, context: Context, item: int) -> bool:
+        """Put a dead item at the end, as if it were new; say whether there was one."""
+        if item not in self._dead:
+            return False
+        self._check_room()
+        context.accept()
+        del self._dead[item]
+        again = self._items[item]
+        again.order, again.tries = context.index, 0
+        self._order.enter(again)
+        self._give_back(context, again, 0)
+        self._serve(context)
+        return True
+
+    @command
+    @frees
+    def discard(self, context: Context, item: int | None = None) -> int:
+        """Forget an item that nobody works on, or all that are dead. Returns how many."""
+        found = list(self._dead) if item is None else [item] if self._is_idle(item) else []
+        if found:
+            context.accept()
+            context.worked(len(found))
+        for one in found:
+            self._remove(context, self._items[one])
+        if found:
+            self._serve(context)
+        return len(found)
+
+    @command
+    @frees
+    def discard_dead(self, context: Context, item: int) -> int:
+        """Forget an item only if it is dead: somebody may have retried it. Returns how many."""
+        return self.discard(context, item) if item in self._dead else 0
+
+    @command
+    @operates
+    def limit(self, context: Context, size: Items | None, attempts: Attempts | None) -> None:
+        """Change how many items there may be, or how often each is tried, for what comes now."""
+        context.accept()
+        self._size = self._size if size is None else size
+        self._attempts = self._attempts if attempts is None else attempts
+        if context.version >= 2 and (size, attempts) != (None, None):
+            self._is_pinned = True
+
+    @query
+    def describe(self, context: QueryContext) -> QueueState:
+        """Return how many items there are of each kind, and who works on which."""
+        delivered = self._delivered.values()
+        return {
+            "ready": len(self._items) - len(self._dead) - len(delivered) - self._delayed,
+            "delayed": self._delayed,
+            "delivered": len(delivered),
+            "dead": len(self._dead),
+            "waiting": len(self._waits),
+            "delivered_to": [
+                (session, context.client_name(session), item)
+                for session, _, item in islice(delivered, 1000)
+            ],
+            "size_max": self._size,
+            "attempts_max": self._attempts,
+        }
+
+    @query
+    def value(self, context: QueryContext, token: int) -> bytes | None:
+        """Return the value that is worked on under a token."""
+        found = self._delivered.get(token)
+        return None if found is None else self._items[found[2]].value
+
+    @query
+    def dead(self, context: QueryContext, after: int, limit: int) -> list[Told]:
+        """Return dead items with ids above `after`, rising, as far as a page goes."""
+        return self._told((one for one in sorted(self._dead) if one > after), limit)
+
+    @query
+    def next(
+        self, context: QueryContext, count: Annotated[int, Between(1, NEXT_MAX)]
+    ) -> list[Told]:
+        """Return what is delivered next, in order, as far as a page goes."""
+        return self._told(self._order.ready(), count)
+
+    @query
+    def delayed(
+        self, context: QueryContext, due: int, after: int, limit: int
+    ) -> tuple[int, list[tuple[int, Told]]]:
+        """Return the log time, and a page of (due time, item) that follows `(due, after)`."""
+        ids = (item for _, item in self._due.walk((due, after + 1)))
+        page = self._told(ids, min(limit, NEXT_MAX))
+        return context.time, [(self._items[one[0]].due, one) for one in page]
+
+    def _told(self, items: Iterable[int], limit: int) -> list[Told]:
+        found: list[Told] = []
+        size_bytes = 0
+        for one in items:
+            item = self._items[one]
+            size_bytes += len(item.value)
+            if len(found) >= limit or (found and size_bytes > PAGE_BYTES_MAX):
+                break
+            found.append((one, item.value, item.tries, self._dead.get(one, "")))
+        return found
+
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return {"size": self._size, "attempts": self._attempts}
+
+    def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
+        """Adopt settings."""
+        self._size, self._attempts = config["size"], config["attempts"]
+
+    def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
+        """Set the limits for future puts and failures. Existing items stay."""
+        config = self.folkmoot_validate(QueueMachine, changes)
+        context.accept()
+        self.folkmoot_load_config(config)
+
+    def on_deadline(self, context: Context, key: str) -> None:
+        """An item's delay is over."""
+        item = self._items[int(key)]
+        context.supersede(item.returned or item.entry, 1)
+        self._end_delay(item)
+        self._order.free(item)
+        self._serve(context)
+
+    def count_claims(self) -> int:
+        """Return how many wait for an item."""
+        return len(self._waits)
+
+    def owned_by(self, session: int) -> dict[str, int]:
+        """Count the items that a session works on, and its requests that wait."""
+        return {"items": len(self._takers.get(session, ())), "waits": self._waits.count(session)}
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """What it worked on is delivered again, or dead."""
+        requests = self._waits.of_session(session)
+        for request in requests:
+            self._waits.remove(session, request)
+        tokens = list(self._takers.get(session, {}).values())
+        context.worked(len(requests) + len(tokens))
+        for token in tokens:
+            is_unheard, item = token in self._unheard, self._take_back(token)
+            context.note("lost", session, token, why=f"item {item.id}")
+            if is_unheard:
+                self._count(item, -1)
+            if self._is_spent(item) and not is_unheard:
+                self._bury(context, item, "the session of its worker has ended")
+            else:
+                self._order.free(item)
+        self._serve(context)
+
+    def holds_grant(self, token: int) -> bool:
+        """Say whether an item is worked on under this token."""
+        return token in self._delivered
+
+    @property
+    def stays_until(self) -> int:
+        """Up to the last fencing token."""
+        return self._tokens.last
+
+    @property
+    def stored_bytes(self) -> int:
+        """What its items take, the dead ones too."""
+        return self._size_bytes + ITEM_BYTES * len(self._items)
+
+    @property
+    def snapshot_bytes(self) -> int:
+        """Items; the rest is in its record, which each compaction reads."""
+        return self.stored_bytes
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the items that are acknowledged, and count the others."""
+        for name, args in commands:
+            if name == "ack" and args[0] in self._delivered:
+                session, request, item = empty._delivered[args[0]] = self._delivered[args[0]]
+                empty._takers.setdefault(session, {})[request] = args[0]
+                empty._items[item] = Item(item, item, b"", 0, "", item)
+        empty._size = self._size
+        empty._left_out = len(self._items) - len(self._dead) - len(empty._items)
+        return all(name in ("put", "ack") for name, _ in commands)
+
+    def idle(self) -> bool:
+        """Return whether the queue has no items, no waiters and no limits set by `limit`."""
+        if self.folkmoot_is_configured:
+            return False
+        has_changed = self._limits != (self._size, self._attempts)
+        return not (self._items or self._waits or has_changed or self._is_pinned)
+
+    # -- what survives a compaction ----------------------------------------------------------------
+
+    def snapshot(self) -> Any:
+        """Return the items in order, and what has become of them."""
+        items = sorted(self._items.values(), key=attrgetter("id"))
+        return [[_fields(item) for item in items], self.remainder()]
+
+    def remainder(self) -> Any:
+        """Return what has become of the items, who waits, and the last token."""
+        state = [
+            self._tokens.last,
+            [[token, *found] for token, found in self._delivered.items()],
+            sorted(self._tried.items()),
+            [list(one) for one in self._dead.items()],
+            [list(key) for key in self._waits.all],
+            [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
+            *sorted(self._unheard),
+        ]
+        return self.folkmoot_wrap(state)
+
+    def restore_remainder(self, data: Any) -> None:
+        """Take what `remainder` gave."""
+        self._tokens.last, delivered, tried, dead, waits, limits, *unheard = self.folkmoot_unwrap(
+            data
+        )
+        self._unheard = set(unheard)
+        self._size, self._attempts, *pinned = limits
+        self._is_pinned = bool(pinned)
+        for token, session, request, item in delivered:
+            self._delivered[token] = session, request, item
+            self._takers.setdefault(session, {})[request] = token
+        self._tried, self._dead = dict(tried), dict(dead)
+        for session, request in waits:
+            self._waits.add(session, request, True)
+        self._absent = {item for _, _, item in self._delivered.values()}
+
+    def restore_item(
+        self, context: RestoreContext, name: str, args: list[Any], ordinals: Sequence[int]
+    ) -> None:
+        """Take back an item, or its last return; with its delay, if that is not over."""
+        if name == _RETURNED:
+            number, order, tries, delay_ms = args
+            item = self._items[number]
+            if item.is_free:
+                self._order.take(item)
+            if number not in self._dead:
+                self._order.leave(item)
+            item.order, item.returned = order, context.index
+        else:
+            rest: list[Any] = [*args, *_DEFAULTS[len(args) :]]
+            value, priority, delay_ms, key, order, number, tries = rest
+            index = context.index
+            item = Item(number or index, index, value, priority, key, order or index)
+            self._items[item.id] = item
+            self._size_bytes += len(key) + len(value)
+        item.tries = self._tried.get(item.id, tries)
+        if item.id in self._dead:
+            return
+        self._order.enter(item)
+        if 1 in ordinals:
+            self._start_delay(context, item, delay_ms)
+        elif item.id not in self._absent:
+            self._order.free(item)
+
+    # -- steps -------------------------------------------------------------------------------------
+
+    def _add(self, context: Context, item: Item, delay_ms: int) -> None:
+        """Let this entry own an item or its return, and offer it at once or later."""
+        if delay_ms:
+            context.retain(2)
+            self._start_delay(context, item, delay_ms)
+        else:
+            context.retain()
+            self._order.free(item)
+
+    def _start_delay(self, context: Context | RestoreContext, item: Item, delay_ms: int) -> None:
+        item.is_delayed, item.due = True, context.time + delay_ms
+        self._delayed += 1
+        self._due.add((item.due, item.id))
+        context.set_deadline(str(item.id), item.due)
+
+    def _end_delay(self, item: Item) -> None:
+        self._due.remove((item.due, item.id))
+        self._delayed -= 1
+        item.is_delayed, item.due = False, 0
+
+    def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
+        """Let this entry own that an item was taken back, in the place of the one before."""
+        if item.returned:
+            context.supersede(item.returned)
+        item.returned = context.index
+        self._add(context, item, delay_ms)
+        context.restate(_RETURNED, item.id, item.order, item.tries, delay_ms)
+        self._tried.pop(item.id, None)
+
+    def _deliver(self, context: Context, session: int, request: int, item: Item) -> Delivery:
+        self._order.take(item)
+        context.fulfilled(session, request)
+        token = self._tokens.draw(context.index)
+        self._delivered[token] = session, request, item.id
+        self._takers.setdefault(session, {})[request] = token
+        self._count(item, 1)
+        return token, item.id, item.tries, item.value
+
+    def _count(self, item: Item, by: int) -> None:
+        item.tries += by
+        self._tried[item.id] = item.tries
+
+    def _serve(self, context: Context) -> None:
+        """Deliver what is ready to those who wait, in their order."""
+        while (
+            self._waits
+            and len(self._delivered) < DELIVERED_MAX
+            and (first := self._order.first()) is not None
+        ):
+            session, request = next(iter(self._waits.all))
+            self._waits.remove(session, request)
+            if not context.lives(session, request):
+                context.worked(1)
+                continue
+            found = self._deliver(context, session, request, self._items[first])
+            token, item, tries, value = found
+            if context.is_overdue(session):
+                self._unheard.add(token)
+            are_few = len(self._takers[session]) <= INLINE_COUNT_MAX
+            note = token, item, tries, value if are_few and len(value) <= INLINE_BYTES_MAX else None
+            context.publish(session, "grant", [request, token, note], keep=True)
+
+    def _returned(self, context: Context, token: int) -> Item:
+        """Take an item back from the calling session. Raises NotHeld."""
+        if self._delivered.get(token, (0,))[0] != context.session:
+            raise NotHeld(f"session {context.session} works on nothing under token {token}")
+        context.accept()
+        return self._take_back(token)
+
+    def _take_back(self, token: int) -> Item:
+        session, request, item = self._delivered.pop(token)
+        self._unheard.discard(token)
+        tokens = self._takers[session]
+        del tokens[request]
+        if not tokens:
+            del self._takers[session]
+        return self._items[item]
+
+    def _check_room(self) -> None:
+        if len(self._items) + self._left_out - len(self._dead) >= self._size:
+            raise LimitExceeded(f"the queue has {self._size} items, which is its size")
+
+    def _is_spent(self, item: Item) -> bool:
+        """Say whether it was delivered as often as may be."""
+        return bool(self._attempts) and item.tries >= self._attempts
+
+    def _is_idle(self, number: int) -> bool:
+        """Say whether there is such an item, and nobody works on it."""
+        item = self._items.get(number)
+        return item is not None and (item.is_free or item.is_delayed or number in self._dead)
+
+    def _remove(self, context: Context, item: Item) -> None:
+        """Forget an item that nobody works on."""
+        if item.is_delayed:
+            self._end_delay(item)
+            context.clear_deadline(str(item.id))
+            context.supersede(item.returned or item.entry, 1)
+        elif item.is_free:
+            self._order.take(item)
+        if item.id in self._dead:
+            self._forget(context, item)
+        else:
+            self._drop(context, item)
+
+    def _drop(self, context: Context, item: Item) -> None:
+        """Forget an item that was taken back."""
+        self._forget(context, item)
+        self._order.leave(item)
+
+    def _forget(self, context: Context, item: Item) -> None:
+        del self._items[item.id]
+        self._size_bytes -= len(item.key) + len(item.value)
+        self._dead.pop(item.id, None)
+        self._tried.pop(item.id, None)
+        context.supersede(item.entry)
+        if item.returned:
+            context.supersede(item.returned)
+
+    def _bury(self, context: Context, item: Item, reason: str) -> None:
+        """Let an item that was taken back be dead."""
+        self._dead[item.id] = reason
+        self._order.leave(item)
+        if len(self._dead) > DEAD_MAX:
+            self._forget(context, self._items[next(iter(self._dead))])
+
+
+_fields = attrgetter(
+    "id", "entry", "returned", "value", "priority", "key", "order", "tries", "is_delayed"
+)
+_RETURNED = "returned"
+"""What `nack` and `retry` are kept as: the id, the order, the attempts so far, and the delay."""
+_DEFAULTS = (b"", 0, 0, "", 0, 0, 0)
+"""What `put` takes, and what backups from before 0.2.0 have behind it for an item that was given
+back: its order, its id, and how often it was delivered.
+"""

@@ -1,0 +1,251 @@
+"""Schedule: a job that runs at certain times, each time in one of many processes.
+
+WHAT IT PROMISES. An occurrence fires at most once, whatever their clocks say: it is one entry of
+the log, with a fencing token. The job is guarded as under a lock. If its process dies it is not run
+again for that occurrence: what must be done puts an item into a queue, or asks what is left to do.
+
+The machine behind it is in `schedule_machine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Protocol, Unpack
+
+import anyio
+import attrs
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    ConditionFailed,
+    FolkmootError,
+    NotHeld,
+    TaskLost,
+    TaskTimeout,
+    UsageError,
+)
+from folkmoot.core.runtime import real_time
+from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.grant_proxy import Held, Party, held_words
+from folkmoot.primitives.base.guarded_grant import (
+    Grant,
+    WrongFunction,
+    call_with,
+    check_function,
+)
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+LOOK_S = 30.0
+"""So long it sleeps at a time: the clock may be set meanwhile."""
+RETRY_S = 1.0
+SOON_S = 0.05
+"""Where another process is about to begin, it asks again after this, and then ever later."""
+AHEAD_S = 60.0
+"""A clock that is so far ahead is wrong."""
+
+
+class Occurrences(Protocol):
+    """Says when something is due, in seconds of UTC since 1970."""
+
+    def now(self) -> float:
+        """Return the time."""
+        ...
+
+    def after(self, moment: float) -> float:
+        """Return the first occurrence after a moment."""
+        ...
+
+    def last(self, moment: float) -> float:
+        """Return the last occurrence up to a moment."""
+        ...
+
+
+class Firing(Grant):
+    """The grant for one occurrence of a scheduled job."""
+
+    def __init__(self, holding: Claim, due: float) -> None:
+        super().__init__(holding)
+        self.due = due
+        """The scheduled time, as a Unix timestamp."""
+
+
+@attrs.frozen
+class ScheduleDescription:
+    """The state of a schedule."""
+
+    fired: float
+    """Unix timestamp of the last occurrence that fired, or 0 if none has."""
+    worker: Party | None
+    """The client that is running the job, if any."""
+    waiting: int
+    """Number of processes waiting for the previous run to finish."""
+
+
+@instead(
+    {
+        "with": "await schedule.run(job)",
+        "async with": "await schedule.run(job)",
+        "await": "await schedule.run(job)",
+    }
+)
+class Schedule(Held):
+    """A recurring job that runs at most once per occurrence across all processes.
+
+    Create one with `cluster.schedule(name, cron)`. An occurrence is not retried if its process
+    crashes.
+    """
+
+    _words = attrs.evolve(
+        held_words("schedule", TaskLost, TaskTimeout),
+        outlives_its_client=False,
+    )
+
+    def __init__(self, resource: ResourceHandle, occurrences: Occurrences | None = None) -> None:
+        super().__init__(resource)
+        self._occurrences = occurrences
+
+    @property
+    def next_due(self) -> float:
+        """Unix timestamp of the next occurrence, according to the local clock."""
+        when = self._when()
+        return when.after(when.now())
+
+    async def run(
+        self,
+        function: Callable[[Firing], Awaitable[object]],
+        *,
+        catch_up: bool = False,
+        overlap: bool = False,
+        ends_on_error: bool = False,
+    ) -> None:
+        """Run the job forever. Call this in every process that is able to run it.
+
+        Args:
+            function: Called with a `Firing` for each occurrence that this process wins.
+            catch_up: On startup, run the latest missed occurrence, if the schedule has fired
+                before.
+            overlap: If occurrences fall due during a run, run the latest one afterwards instead of
+                skipping it.
+            ends_on_error: Propagate the function's exceptions instead of logging them.
+
+        Raises:
+            UsageError: The schedule was created without a cron expression or interval.
+        """
+        check_function(function)
+        when = self._when()
+        started = when.now()
+        fired = await self._fired() if catch_up else 0.0
+        due = when.last(started) if 0 < fired < when.last(started) else when.after(started)
+        retry = Retry(self._client, NO_DEADLINE, also=(TaskLost, NotHeld))
+        try:  # a no-op, so that a missing permission shows now and not at the first occurrence
+            await self._resource.command(ScheduleMachine.withdraw, 0)
+        except FolkmootError as error:
+            await retry.after(error)
+        while True:
+            due = await self._wait_until_due(due)
+            try:
+                firing = await self._fire(due, waits=overlap)
+            except TaskTimeout:
+                pass  # the job before runs
+            except ConditionFailed as error:
+                if error.data < round(due * 1000):  # it is not known yet whether a job runs
+                    await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
+                    continue
+                self._warn_of_clock(error.data / 1000, when.now())
+            except FolkmootError as error:
+                await retry.after(error)
+                continue  # if it has fired, that is so for all
+            else:
+                await self._work(function, firing, ends_on_error=ends_on_error)
+            retry.succeeded()
+            now = when.now()
+            if overlap and when.last(now) > due:
+                due = when.last(now)  # it came while the job ran
+            else:
+                due = when.after(max(due, now))
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
+        """Return the last occurrence that fired and the current worker.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(ScheduleMachine.describe, **options)
+        worker = next(map(Party.of, found["holders"]), None)
+        return ScheduleDescription(found["fired_ms"] / 1000, worker, found["waiting"])
+
+    async def forget(self, **options: Unpack[WriteOptions]) -> None:
+        """Clear the record of the last occurrence, to recover from a clock that was far ahead.
+
+        Args:
+            **options: Write options: `fence` and `timeout`.
+        """
+        await self._write(ScheduleMachine.forget, **options)
+
+    async def _work(
+        self,
+        function: Callable[[Firing], Awaitable[object]],
+        firing: Firing,
+        *,
+        ends_on_error: bool,
+    ) -> None:
+        was_called = False
+        try:
+            async with firing:
+                was_called = True
+                await call_with(function, firing)
+        except Exception as error:
+            job = f"the job of {self!r} due at {firing.due:.0f}"
+            if not was_called:
+                self._client.warn(f"{job} has fired, and was not begun: {error}")
+            elif not firing.is_over_by(error):
+                if ends_on_error or isinstance(error, WrongFunction):
+                    raise
+                self._client.log_error(job, error)
+
+    def _warn_of_clock(self, fired: float, now: float) -> None:
+        """Another has fired it: nothing to say, unless that was far ahead of its time."""
+        if fired > now + AHEAD_S:
+            text = "`await schedule.forget()` lets it fire again"
+            error = ConditionFailed(f"it has fired for a time {fired - now:.0f} s from now: {text}")
+            self._client.log_error(f"the clock of a process that runs {self!r}", error)
+
+    def _when(self) -> Occurrences:
+        if self._occurrences is None:
+            raise UsageError(f"{self!r} has no timing: pass cron= or every= to cluster.schedule()")
+        return self._occurrences
+
+    async def _wait_until_due(self, due: float) -> float:
+        """Wait for an occurrence; return the one that is due then: the clock may be set."""
+        when = self._when()
+        while (now := when.now()) < due:
+            due = min(due, when.after(now))
+            await self._client.sleep(min(due - now, LOOK_S))
+        return max(due, when.last(now))  # of several that could not fire, only the last does
+
+    async def _fired(self) -> float:
+        return (await Retry(self._client, NO_DEADLINE).run(self.describe)).fired
+
+    async def _fire(self, due: float, *, waits: bool) -> Firing:
+        resource, claim = self._resource, self._new_claim()
+        args = round(due * 1000), waits
+        await Acquisition(claim, None if waits else 0).obtain(
+            lambda _: resource.send(ScheduleMachine.fire, claim.key, *args),
+        )
+        if self._client.is_ending:  # leave the occurrence to a process that will run it
+            claim.release_nowait()
+            await anyio.sleep_forever()
+        try:
+            when = self._when()
+            due = max(due, when.last(when.now()))  # others may have come while it waited
+            await resource.undo(ScheduleMachine.begin, claim.token, round(due * 1000)).wait()
+        except BaseException:
+            claim.release_nowait()
+            raise
+        return Firing(claim, due)

@@ -1,0 +1,663 @@
+"""Topic: messages to all who subscribe, in one order, with a retention and durable cursors.
+
+WHAT IT PROMISES. A message that was answered is in the log once; its REVISION is the index of its
+entry, and all subscribers get all messages in that order, each once. RETAINED are the newest
+`count` and, beyond those, what some cursor has not acknowledged yet; all of it within `bytes`,
+HELD_MAX messages and, if configured, an age on log time. Who subscribes with `since=`, falls
+behind, or loses its session goes on from where it was as far as they reach. Where they do not, the
+reader gets a Resync that names the gap. A slow reader slows no other.
+
+A CURSOR is a durable reader with a name: it goes on from what was acknowledged, in whichever
+process. AT LEAST ONCE: what was read and not acknowledged comes again. One consumer at a time has a
+cursor; others stand by, in order. A cursor holds what it has not acknowledged also while no client
+consumes; one that is forgotten costs up to `bytes` until it is deleted.
+
+The machine behind it is in `topic_machine.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from types import EllipsisType
+from typing import TYPE_CHECKING, Any, Generic, Self, TypedDict, TypeVar, Unpack
+
+import anyio
+import attrs
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.usage_hints import READER, instead
+from folkmoot.core.errors import (
+    BadCommand,
+    ClosedError,
+    ConditionFailed,
+    FolkmootError,
+    GrantLost,
+    NotHeld,
+    OperationTimeout,
+    Overloaded,
+    ResourceDeleted,
+    SessionClosed,
+    StorageFull,
+    UsageError,
+)
+from folkmoot.core.session.claim_states import GRANTED
+from folkmoot.core.types import Duration, integer, seconds
+from folkmoot.primitives.base.acquire import Acquisition, reentry_error
+from folkmoot.primitives.base.claim import Claim, ClaimKind
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.messaging.topic_machine import TopicMachine
+from folkmoot.primitives.values.encoding import Codec, CodecName, Values
+from folkmoot.primitives.watching.callbacks import Callback
+from folkmoot.primitives.watching.subscription import BUFFER_MESSAGES, Gap, Subscription
+from folkmoot.primitives.watching.watch import Asking, Resync
+from folkmoot.transport.backend import running_task
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+V = TypeVar("V")
+
+
+class TopicRetention(TypedDict, total=False):
+    """Limits on the messages that a topic retains. Omitted keys use their defaults."""
+
+    count: int
+    bytes: int
+    age: Duration
+    """Seconds of log time."""
+
+
+@instead({"ack": "async with topic.cursor(name) as messages:"})
+@attrs.frozen
+class Message(Generic[V]):
+    """A published message."""
+
+    value: V
+    revision: int
+    time: float
+    """Log time in seconds at which it was published."""
+
+
+TopicItem = Message[V] | Resync[Gap]
+
+
+@attrs.frozen
+class CursorDescription:
+    """A durable cursor."""
+
+    name: str
+    acknowledged: int
+    """The revision up to which all messages are acknowledged."""
+    session: int
+    """The active consumer's session ID, or 0 if there is none."""
+    client: str
+    waiting: int
+    """Number of standby consumers."""
+
+
+@attrs.frozen
+class TopicDescription:
+    """The size, retention settings and readers of a topic."""
+
+    newest: int
+    """Revision of the newest message, or 0 if none was ever published."""
+    floor: int
+    """Revision of the newest discarded message, or 0 if none was discarded."""
+    retained: int
+    """Number of retained messages. Unacknowledged messages can push it above `count_max`."""
+    retained_bytes: int
+    count_max: int
+    """Number of recent messages retained regardless of acknowledgement."""
+    bytes_max: int
+    age_max: float | None
+    """Seconds of log time."""
+    subscribers: int
+    """Number of subscribed sessions."""
+    cursors: tuple[CursorDescription, ...]
+    """The cursors, furthest behind first and then by name. Long lists are truncated."""
+    cursor_count: int
+    time: float
+    """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
+
+
+@instead(
+    {
+        "async for": "async with topic.subscribe() as messages:",
+        "async with": "async with topic.subscribe() as messages:",
+        "for": "async with topic.subscribe() as messages:",
+        "send": "await topic.publish(message)",
+        "put": "await topic.publish(message)",
+        "listen": "async with topic.subscribe() as messages:",
+        "get": "async with topic.subscribe() as messages:",
+        "receive": "async with topic.subscribe() as messages:",
+        "consume": "async with topic.cursor(name) as messages:",
+    }
+)
+class Topic(Proxy, Generic[V]):
+    """A publish/subscribe topic with ordered messages, retention and durable cursors.
+
+    Create one with `cluster.topic(name)`. All readers see messages in the same order.
+    """
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        type: type[V] | object = None,
+        *,
+        codec: CodecName | Codec[V] = "msgpack",
+    ) -> None:
+        super().__init__(resource)
+        self._values: Values[V] = Values(
+            type,
+            codec,
+            bytes_max=lambda: resource.client.limits.value_bytes_max,
+            where=f"topic {resource.name!r}",
+        )
+
+    @staticmethod
+    def configuration(
+        *,
+        count: int | None = None,
+        bytes: int | None = None,  # noqa: A002
+        age: Duration | None = None,
+    ) -> dict[str, int]:
+        """Return what a topic is made with that retains so much (None: the default)."""
+        age_ms = None if age is None else round(seconds(age, "age") * 1000)
+        fields = {"count": count, "bytes": bytes, "age_ms": age_ms}
+        config = {name: value for name, value in fields.items() if value is not None}
+        TopicMachine(config)
+        return config
+
+    @property
+    def revision(self) -> int:
+        """The highest revision published through this object."""
+        return self._revision
+
+    async def publish(self, message: V, **options: Unpack[WriteOptions]) -> int:
+        """Publish a message.
+
+        Args:
+            message: The value to publish.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The message's revision.
+        """
+        data = self._values.encode("", message)
+        revision = await self._write(TopicMachine.publish, data, **options)
+        self._revision = max(self._revision, revision)
+        return revision
+
+    def subscribe(self, *, since: int | None = None, buffer: int = BUFFER_MESSAGES) -> Messages[V]:
+        """Subscribe to messages: `async with topic.subscribe() as messages`.
+
+        Args:
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            An async context manager and iterator of `Message` objects. A `Resync` whose snapshot is
+            a `Gap` reports messages that are no longer retained.
+        """
+        return Messages(self._resource, self._make, since, buffer)
+
+    def on_message(
+        self,
+        function: Callable[[TopicItem[V]], object],
+        *,
+        since: int | None = None,
+        buffer: int = BUFFER_MESSAGES,
+    ) -> Callback:
+        """Call a function with each item of `subscribe()`, one at a time.
+
+        Args:
+            function: Takes a `Message`, or a `Resync` if messages were missed. If it raises, the
+                error is logged and it stays subscribed.
+            since: Start after this revision. 0 starts with the oldest retained message, and `None`
+                with the next one published.
+            buffer: Maximum number of buffered messages.
+
+        Returns:
+            A handle to close, or to use in an `async with` block.
+        """
+        return Callback(self._client, self.subscribe(since=since, buffer=buffer), function)
+
+    def cursor(
+        self,
+        name: str,
+        *,
+        since: int | None = None,
+        auto_ack: bool = True,
+        buffer: int = BUFFER_MESSAGES,
+    ) -> Consumer[V]:
+        """Read from a durable cursor: `async with topic.cursor("billing") as messages`.
+
+        Entering creates the cursor if necessary and waits to become its only active consumer.
+        Unacknowledged messages are delivered again to the next consumer.
+
+        Args:
+            name: The cursor's name.
+            since: For a new cursor, start after this revision. 0 starts with the oldest retained
+                message, and `None` with the next one published.
+            auto_ack: Acknowledge each message when the next is requested. If false, call
+                `message.ack()`.
+            buffer: Maximum number of buffered messages. A slower reader catches up from the
+                retained messages.
+
+        Returns:
+            An async context manager and iterator of `Delivery` objects. A `Resync` whose snapshot
+            is a `Gap` reports messages that are no longer retained.
+
+        Raises:
+            UsageError: `name` is empty or not a string.
+        """
+        if not name or not isinstance(name, str):
+            raise UsageError(f"{self!r}: a cursor needs a name, not {name!r}")
+        reader = Subscription(self._resource, self._make, 0, buffer)
+        return Consumer(self._resource, name, since, reader, auto_ack)
+
+    async def delete_cursor(self, name: str, *, timeout: Duration | None = None) -> bool:
+        """Delete a cursor and discard the messages that were retained only for it.
+
+        Its consumer gets `ResourceDeleted`.
+
+        Args:
+            name: The cursor's name.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the cursor existed.
+        """
+        return await self._resource.command(TopicMachine.delete_cursor, name, timeout=timeout)
+
+    async def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
+        """Return `(session ID, client name)` for each subscribed session.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(TopicMachine.subscribers, **options)
+        return tuple((session, client) for session, client in found)
+
+    async def tail(self, count: int = 10, **options: Unpack[ReadOptions]) -> list[Message[V]]:
+        """Return the most recent retained messages, oldest first, without subscribing.
+
+        Args:
+            count: Maximum number of messages.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        count, has_more = integer(count, "count", 1), True
+        found: list[Message[V]] = []
+        while has_more and (missing := count - len(found)):
+            before = found[-1].revision if found else None
+            with requires_upgrade("tail()"):
+                answer, _ = await self._read(TopicMachine.tail, before, missing, **options)
+            page, has_more = answer
+            found += [self._make(*message) for message in page]
+        return found[::-1]
+
+    async def configure(
+        self,
+        *,
+        count: int | None = None,
+        bytes: int | None = None,  # noqa: A002
+        age: Duration | EllipsisType | None = ...,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the retention for all clients, until the topic is deleted.
+
+        Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
+        messages against `count`, as usual. Omitted settings stay as they are.
+
+        Args:
+            count: Number of recent messages to retain.
+            bytes: Maximum total size of the retained messages.
+            age: Maximum age in seconds. `None` removes the age limit.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        config = self.configuration(count=count, bytes=bytes, age=None if age is ... else age)
+        changes = {**config, "age_ms": None} if age is None else config
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
+        """Return the current `count`, `bytes` and `age`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        config = await read_settings(self._read, options)
+        age = config["age_ms"] / 1000 if "age_ms" in config else None
+        return {"count": config["count"], "bytes": config["bytes"], "age": age}
+
+    async def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
+        """Return the topic's retention, subscriber count and cursor positions.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        found, _ = await self._read(TopicMachine.describe, **options)
+        count, size_bytes, age_ms = found["retention"]
+        return TopicDescription(
+            newest=found["head"],
+            floor=found["floor"],
+            retained=found["retained"],
+            retained_bytes=found["retained_bytes"],
+            count_max=count,
+            bytes_max=size_bytes,
+            age_max=None if age_ms is None else age_ms / 1000,
+            subscribers=found["subscribers"],
+            cursors=tuple(CursorDescription(*fields) for fields in found["cursors"]),
+            cursor_count=found["cursor_count"],
+            time=found["time"] / 1000,
+        )
+
+    def _make(self, revision: int, time_ms: int, data: bytes) -> Message[V]:
+        return Message(self._values.decode_among("", data), revision, time_ms / 1000)
+
+
+@instead(READER)
+class Messages(Generic[V]):
+    """A subscription to a topic, returned by `Topic.subscribe()`.
+
+    Only one task can read at a time. Cancelling a read loses no message. A value that cannot be
+    decoded arrives as an `Undecodable`. Iteration raises `ResourceDeleted` if the topic is deleted,
+    and `ClosedError` if the client is closed.
+    """
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        make: Callable[[int, int, bytes], Message[V]],
+        since: int | None,
+        buffer: int,
+    ) -> None:
+        self._reader = Subscription(resource, make, since, buffer)
+
+    @property
+    def revision(self) -> int:
+        """The revision read so far. Pass it as `since=` to resume later."""
+        return self._reader.position
+
+    async def __aenter__(self) -> Self:
+        await self._reader.__aenter__()
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._reader.close()
+
+    def close(self) -> None:
+        """Close the subscription without waiting, and end any iteration. Idempotent."""
+        self._reader.close()
+
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._reader.is_asking
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> TopicItem[V]:
+        """Return the next message, waiting for it; or a Resync where some are gone.
+
+        The value of one that is none of this type is an Undecodable. Raises ResourceDeleted or
+        ClosedError at the end.
+        """
+        item = await self._reader.__anext__()
+        return Resync(item, item.upto) if isinstance(item, Gap) else item
+
+    def __repr__(self) -> str:
+        return repr(self._reader)
+
+
+@attrs.frozen
+class Delivery(Message[V], Generic[V]):
+    """A message delivered through a durable cursor."""
+
+    _consumer: Consumer[V] = attrs.field(repr=False, eq=False)
+    _token: int = attrs.field(repr=False, eq=False)
+
+    @property
+    def fence(self) -> tuple[int, int]:
+        """The fence for `fence=message`, which rejects a write once the cursor has been lost."""
+        return self._consumer.fence[0], self._token
+
+    async def ack(self) -> None:
+        """Acknowledge this message and all earlier ones.
+
+        Raises:
+            NotHeld: The consumer has lost the cursor since this message was delivered.
+        """
+        await self._consumer.acknowledge(self.revision, self._token)
+
+
+def _token(answer: tuple[int, int]) -> int:
+    return answer[0]
+
+
+_WORDS = ClaimKind(
+    name="cursor",
+    lost=GrantLost,
+    timeout=OperationTimeout,
+    token=_token,
+    withdraw=TopicMachine.withdraw,
+    release=None,
+    is_exclusive=False,  # a topic has many cursors; `Consumer` detects re-entry by name
+)
+
+
+@instead(READER)
+class Consumer(Generic[V]):
+    """The reader of a durable cursor, returned by `Topic.cursor()`.
+
+    Only one task can read at a time. After session expiry, the consumer queues behind any standby
+    consumers and resumes from the last acknowledgement. Your code is not interrupted, so a message
+    can be processed twice. A late acknowledgement is rejected.
+    """
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        name: str,
+        since: int | None,
+        reader: Subscription[Message[V]],
+        auto_ack: bool,
+    ) -> None:
+        self._resource = resource
+        self._name = name
+        self._since = since
+        self._reader = reader
+        self._auto_ack = auto_ack
+        self._claim: Claim | None = None
+        self._asking = Asking()
+        self._is_left = False
+        self._task: object = None
+        self._was_there = False
+        """The cursor has existed: if it does not after a lost session, it was deleted."""
+        self._read = 0  # the last one delivered
+        self._done = 0  # the last one that may be acknowledged
+        self._acknowledged = 0
+        self._acknowledgement: Call[int] | None = None
+
+    @property
+    def token(self) -> int:
+        """The fencing token of this consumer's grant on the cursor."""
+        return self._held().token
+
+    @property
+    def fence(self) -> tuple[int, int]:
+        """The `(resource ID, token)` pair used when you pass `fence=messages` to a write."""
+        return self._held().fence
+
+    async def __aenter__(self) -> Self:
+        blocks = self._resource.client.guarding
+        if any(self._is_same_cursor(other) for other in blocks.enclosing()):
+            raise reentry_error(f"the cursor {self._name!r} of {self._resource.name!r}")
+        await self._claim_unless_left()
+        if self._is_left:
+            raise ClosedError(f"{self!r} was closed while it waited for the cursor")
+        try:
+            await self._reader.__aenter__()
+        except BaseException:
+            await self._leave()
+            raise
+        self._task = running_task()
+        blocks.add(self._task, self)
+        return self
+
+    def _is_same_cursor(self, other: object) -> bool:
+        if not isinstance(other, Consumer) or other._is_left:  # noqa: SLF001
+            return False
+        return other._resource is self._resource and other._name == self._name  # noqa: SLF001
+
+    async def __aexit__(self, *error: object) -> None:
+        await self._leave()
+
+    @property
+    def _is_asking(self) -> bool:
+        """Whether the read that is under way waits for an answer, not for something to happen."""
+        return self._held().loss() is not None or self._reader.is_asking
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Delivery[V] | Resync[Gap]:
+        """Return the next message, waiting for it; or a Resync where some are gone.
+
+        Raises as a live reader does, and ResourceDeleted when the cursor was deleted.
+        """
+        if self._auto_ack:
+            self._done = self._read
+            if not (self._is_acknowledging() and self._reader.is_ready):
+                self._send_acknowledgement()
+        while not self._is_left:
+            claim = self._held()
+            if claim.loss() is not None:
+                await self._claim_unless_left()
+                continue
+            with anyio.CancelScope() as scope:
+                claim.on_lost = scope.cancel
+                item = await self._reader.__anext__()
+                claim.on_lost = None
+                self._read = self._reader.position
+                if isinstance(item, Gap):
+                    return Resync(item, item.upto)
+                return Delivery(item.value, item.revision, item.time, self, claim.token)
+            claim.on_lost = None
+        raise StopAsyncIteration
+
+    async def acknowledge(self, revision: int, token: int | None = None) -> None:
+        """Acknowledge all messages up to a revision.
+
+        Args:
+            revision: The last revision to acknowledge.
+            token: Acknowledge only if this is still the consumer's fencing token.
+
+        Raises:
+            NotHeld: The consumer has lost the cursor.
+        """
+        claim = self._held()
+        if token is not None and token != claim.token:
+            raise NotHeld(f"{claim.title} was lost before revision {revision} was acknowledged")
+        await self._resource.command(TopicMachine.acknowledge, self._name, claim.token, revision)
+        self._acknowledged = max(self._acknowledged, revision)
+
+    def __repr__(self) -> str:
+        return f"<consumer of cursor {self._name!r} of {self._resource.name!r}>"
+
+    def _held(self) -> Claim:
+        if self._claim is None:
+            raise UsageError(f"{self!r} is not entered: use `async with ... as messages`")
+        return self._claim
+
+    async def _claim_unless_left(self) -> None:
+        """Become the consumer, unless another task closes this meanwhile."""
+        with self._asking.until_closed():
+            await self._take_cursor()
+        if self._is_left:
+            await self._leave()  # the grant may have come in the same turn
+
+    async def _take_cursor(self) -> None:
+        """Become the consumer, and go on from what was acknowledged."""
+        before = self._claim
+        if before is not None and before.ending is not None and before.ending.cause == "deleted":
+            raise ResourceDeleted(f"{before.title} was deleted")
+        if self._since == 0 and before is None:  # all that is retained: the rest is no gap
+            (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
+        self._claim = claim = await self._obtain()
+        token, acknowledged = claim.answer
+        at = acknowledged if token else claim.note
+        self._acknowledged = self._read = self._done = at
+        self._acknowledgement = None
+        self._reader.restart(at)
+
+    async def _obtain(self) -> Claim:
+        """Wait for the cursor, over as many sessions as it takes."""
+        client = self._resource.client
+        retry = Retry(
+            client, NO_DEADLINE, is_established=self._claim is not None, also=(GrantLost,)
+        )
+        while True:
+            try:
+                return await self._ask()
+            except SessionClosed as error:
+                raise ClosedError(f"{self!r} has ended: the client is closed") from error
+            except FolkmootError as error:
+                if isinstance(error, GrantLost) and error.cause == "deleted":
+                    raise ResourceDeleted(str(error)) from error
+                await retry.after(error)
+
+    async def _ask(self) -> Claim:
+        resource, name, since = self._resource, self._name, self._since
+        with suppress(BadCommand):  # the server may be of an older release
+            if self._was_there and not (await resource.query(TopicMachine.has_cursor, name))[0]:
+                raise ResourceDeleted(f"the cursor {name!r} of {resource.name!r} was deleted")
+        claim = Claim(resource, _WORDS, cursor=name)
+        request = claim.key
+        try:
+            await Acquisition(claim, None).obtain(
+                lambda _: resource.send(TopicMachine.consume, name, request, since)
+            )
+        except StorageFull as full:
+            # A new cursor would hold more. An old one may hold what fills the disk.
+            claim = Claim(resource, _WORDS, cursor=name)
+            request = claim.key
+            try:
+                await Acquisition(claim, None).obtain(
+                    lambda _: resource.send(TopicMachine.resume, name, request)
+                )
+            except (ConditionFailed, BadCommand):  # some member may be of an older release
+                raise full from None
+        finally:
+            self._was_there |= claim.answer is not None
+        return claim
+
+    def _is_acknowledging(self) -> bool:
+        return self._acknowledgement is not None and not self._acknowledgement.done
+
+    def _send_acknowledgement(self) -> None:
+        """Acknowledge without waiting. While one is under way, a later one may cover it."""
+        claim = self._held()
+        if self._done <= self._acknowledged or claim.loss() is not None:
+            return
+        with suppress(Overloaded):  # the next one covers it
+            self._acknowledgement = self._resource.send(
+                TopicMachine.acknowledge, self._name, claim.token, self._done
+            )
+            self._acknowledged = self._done
+
+    async def _leave(self) -> None:
+        claim, self._is_left = self._claim, True
+        self._reader.close()
+        self._asking.close()
+        self._resource.client.guarding.discard(self._task, self)
+        if claim is not None and claim.state in GRANTED:
+            with suppress(FolkmootError):
+                self._send_acknowledgement()
+            await claim.release()

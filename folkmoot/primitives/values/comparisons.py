@@ -1,0 +1,99 @@
+"""Value comparisons in a transaction: `replace(if_value=)` and `List.remove`.
+
+Servers compare bytes, but equal values can have different encodings. When a comparison rejects a
+transaction, the client looks for an equal value among those stored and those that the transaction
+itself writes, and resends it with those bytes. The servers still check the condition atomically,
+so a stale or wrong candidate costs only another attempt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from folkmoot.core.errors import NotDone, PermissionDenied
+from folkmoot.primitives.values.encoding import Encoded, Values
+from folkmoot.transport.codec import unpack
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.deadline import Deadline
+    from folkmoot.core.client.resource import Call
+
+ReadStored = Callable[..., Awaitable[list[bytes]]]
+"""Returns the stored values that a condition could match. Called with `timeout=`."""
+
+_COLLECTING: ContextVar[Comparisons | None] = ContextVar("comparisons", default=None)
+
+
+def expected_bytes(values: Values[Any], data: bytes, read: ReadStored) -> bytes:
+    """Return the bytes that the next command should compare: `data`, except in a retry."""
+    comparisons = _COLLECTING.get()
+    return data if comparisons is None else comparisons.register(values, data, read)
+
+
+@attrs.define
+class _Comparison:
+    values: Values[Any]
+    encoded: Encoded
+    read: ReadStored
+    rejected: set[bytes] = attrs.field(factory=set)
+
+    @property
+    def data(self) -> bytes:
+        return self.encoded.current()
+
+
+class Comparisons:
+    """The comparisons of one transaction. Enter it while each attempt collects its commands."""
+
+    def __init__(self) -> None:
+        self.position = 0
+        """The position of the operation that is being collected."""
+        self._by_position: dict[int, _Comparison] = {}
+
+    def __enter__(self) -> None:
+        self._token = _COLLECTING.set(self)
+
+    def __exit__(self, *error: object) -> None:
+        _COLLECTING.reset(self._token)
+
+    def register(self, values: Values[Any], data: bytes, read: ReadStored) -> bytes:
+        """Record the current operation's comparison, and return the bytes for this attempt."""
+        first = _Comparison(values, Encoded(values, data), read)
+        return self._by_position.setdefault(self.position, first).data
+
+    async def revise(self, calls: Sequence[Call[Any]], position: int, deadline: Deadline) -> bool:
+        """Choose new bytes for the rejected command. Return whether to try again."""
+        comparison, call = self._by_position.get(position), calls[position]
+        if comparison is None or not isinstance(call.error, NotDone):
+            return False
+        values = comparison.values
+        if not values.has_other_forms(comparison.data):
+            return False
+        try:
+            candidates = await comparison.read(timeout=deadline.seconds())
+        except PermissionDenied:  # a write-only client still gets NotDone
+            candidates = []
+        for earlier in calls[:position]:
+            if earlier.target is call.target:
+                candidates += _bytes_in(unpack(earlier.body))
+                # It may overwrite or remove a candidate, which would then be rejected forever.
+                comparison.rejected.add(comparison.data)
+        wanted = values.essence(comparison.data)
+        for candidate in candidates:
+            if candidate not in comparison.rejected and values.essence(candidate) == wanted:
+                comparison.encoded = Encoded(values, candidate)
+                return True
+        return False
+
+
+def _bytes_in(data: object) -> Iterator[bytes]:
+    """Yield the encoded values in a command."""
+    if isinstance(data, bytes):
+        yield data
+    elif isinstance(data, list | dict):
+        for part in data.values() if isinstance(data, dict) else data:
+            yield from _bytes_in(part)

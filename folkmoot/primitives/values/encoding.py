@@ -1,0 +1,458 @@
+"""Values: how what a user stores becomes bytes, and bytes what he stored.
+
+Pure: no I/O, no clock, no randomness. Only clients do this: to the servers a value is opaque bytes.
+
+A proxy uses the codec that it was given, or else follows the resource's record
+(core/protocol/codec_record.py). The bytes do not say how they were made, and name no classes:
+
+    codec="msgpack"     plain data, as msgpack: None, bool, int, float, str, bytes, list, dict
+    type=User           an attrs class or a dataclass, or any type made of these, as the msgpack
+                        data of its fields: through cattrs, which is imported only then
+    codec="bytes"       bytes, as they are
+    codec="json"        what the json module takes, as UTF-8
+    codec=object        anything with `encode(value) -> bytes` and `decode(bytes) -> value`
+
+With type= and codec="json" the data of the fields goes into JSON.
+
+EQUAL VALUES may be stored as different bytes: the keys of a dict are in another order, or the class
+has gained a field since. Servers compare bytes, so proxies ask `Values.essence` where those differ.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
+
+import attrs
+
+from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
+from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
+from folkmoot.core.session.codec_state import CodecState, Encoding
+from folkmoot.core.session.resources import Target
+from folkmoot.primitives.values.plain_values import json_default, pack_value, unpack_value
+from folkmoot.primitives.values.unknown_fields import restore_unknown
+
+V = TypeVar("V")
+
+CodecName = Literal["msgpack", "bytes", "json"]
+
+
+class Codec(Protocol[V]):
+    """The interface of a custom serializer. Its exceptions are chained to a Folkmoot error."""
+
+    def encode(self, value: V, /) -> bytes:
+        """Return the bytes that represent a value.
+
+        Args:
+            value: The value to encode.
+        """
+        ...
+
+    def decode(self, data: bytes, /) -> V:
+        """Return the value that the bytes represent.
+
+        Args:
+            data: The encoded bytes.
+        """
+        ...
+
+
+@attrs.frozen
+class PreEncoded:
+    """A codec for bytes that the codec `name` has already encoded."""
+
+    name: str
+
+    def encode(self, value: bytes, /) -> bytes:
+        """Return the bytes unchanged."""
+        return _same_bytes(value)
+
+    def decode(self, data: bytes, /) -> bytes:
+        """Return the bytes unchanged."""
+        return data
+
+
+class ResourceCodec(NamedTuple):
+    """A `codec=` argument that is bound to a resource's record."""
+
+    target: Target
+    explicit: Any
+    """None to follow the record."""
+
+
+SMALL_BYTES = 64
+"""A value of so many bytes is never too large; were it, the servers would say so."""
+_OF_ONE_FORM = (type(None), bool, int, str, bytes)
+"""Types whose equal values are always equal bytes."""
+
+
+class DecodeError(FolkmootError):
+    """A stored value cannot be decoded with this object's type and codec.
+
+    If a write such as `pop()` raises it, the write has been applied.
+    """
+
+    code = "decode"
+    applied = "yes"
+    hint = "is the resource written with another type= or codec= elsewhere?"
+
+
+@attrs.frozen
+class Undecodable:
+    """A placeholder for a value that cannot be decoded, in a listing or event.
+
+    It keeps one bad value from hiding the others. Accessing an attribute of the expected type
+    raises an `AttributeError` that explains the problem, and a truth test raises `DecodeError`.
+    """
+
+    key: str
+    """The key, or an empty string if the resource has no keys."""
+    data: bytes
+    """The stored bytes."""
+    error: str
+    """The codec's error message."""
+
+    def __bool__(self) -> NoReturn:
+        raise DecodeError(self.error)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        # Not self.error: a copy in the making has none yet, and would come back to here.
+        raise AttributeError(object.__getattribute__(self, "error"), name=name, obj=self)
+
+
+class Values(Generic[V]):
+    """A codec wrapper for proxies that enforces a size limit and adds context to errors.
+
+    Args:
+        type: The type of the values.
+        codec: The name of a built-in codec, or a custom `Codec`.
+        bytes_max: A function that returns the current size limit.
+        where: The prefix for error messages, such as `"map 'users', key"`.
+    """
+
+    __slots__ = ("_codecs", "_derive_key", "_limit", "_state", "_where")
+
+    def __init__(
+        self,
+        type: object = None,
+        codec: CodecName | Codec[V] = "msgpack",
+        *,
+        bytes_max: Callable[[], int],
+        where: str = "value",
+    ) -> None:
+        given: Any = codec
+        if isinstance(given, ResourceCodec):
+            self._codecs = _Codecs(type, given.explicit, follows=given.explicit is None)
+            self._state = given.target.codec
+            if self._codecs.record:
+                given.target.declare_codec(self._codecs.record)
+        else:
+            self._codecs, self._state = _Codecs(type, given, follows=False), CodecState()
+            self._state.is_settled = True
+        self._derive_key: Callable[[str, bytes], str] | None = None
+        """Recomputes a command's first argument, if that depends on the essence of its value."""
+        self._limit = bytes_max
+        self._where = where
+
+    @property
+    def name(self) -> str:
+        """The codec and type in use, for messages."""
+        return self._codecs[self._state.followed].name
+
+    def encode(self, key: str, value: V) -> bytes:
+        """Return the encoded value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            value: The value to encode.
+
+        Raises:
+            UsageError: The value cannot be encoded.
+            TooLarge: The result exceeds the size limit.
+        """
+        try:
+            data = self._codecs[self._state.followed].encode(value)
+        except Exception as error:
+            what = f"codec {self.name} cannot encode this {type(value).__name__}: {error}"
+            others = ""
+            if self.name in ("msgpack", "json"):
+                others = "; to store other types, pass type= or codec="
+            raise UsageError(f"{self._at(key)}: {what}{others}") from error
+        if type(data) is not bytes:
+            made = type(data).__name__
+            raise UsageError(f"{self._at(key)}: codec {self.name} encodes into {made}, not bytes")
+        if len(data) > SMALL_BYTES and len(data) > self._limit():
+            raise TooLarge(
+                f"{self._at(key)}: a value of {len(data)} bytes; "
+                f"{self._limit()} are allowed (value_bytes_max)"
+            )
+        if not self._state.is_settled:
+            self._announce(self._state.followed, data)
+        return data
+
+    def decode(self, key: str, data: bytes) -> V:
+        """Return the decoded value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            data: The encoded bytes.
+
+        Raises:
+            DecodeError: The bytes cannot be decoded.
+        """
+        try:
+            return cast("V", self._codecs[self._state.followed].decode(data))
+        except Exception as error:
+            what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
+            raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
+
+    def decode_among(self, key: str, data: bytes) -> V:
+        """Return the decoded value, or an `Undecodable` if decoding fails.
+
+        The return type omits `Undecodable` so that callers need not narrow every value.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            data: The encoded bytes.
+        """
+        try:
+            return self.decode(key, data)
+        except DecodeError as error:
+            return cast("V", Undecodable(key, data, str(error)))
+
+    def essence(self, data: bytes) -> bytes:
+        """Return canonical bytes for comparing values. Undecodable data equals only itself.
+
+        Args:
+            data: The encoded bytes.
+        """
+        try:
+            return self._codecs[self._state.followed].essence(data)
+        except Exception:  # noqa: BLE001 - whatever a codec raises
+            return data
+
+    def keep_unknown(self, key: str, stored: bytes, data: bytes) -> bytes:
+        """Return `data` with the fields of `stored` that the type does not declare.
+
+        Args:
+            key: The key to name in error messages, or an empty string.
+            stored: The encoded value that is being replaced.
+            data: The encoded new value.
+
+        Raises:
+            UsageError: The fields cannot be kept.
+        """
+        try:
+            return self._codecs[self._state.followed].merge(stored, data)
+        except Exception as error:
+            raise UsageError(f"{self._at(key)}: cannot keep unknown fields: {error}") from error
+
+    def has_other_forms(self, data: bytes) -> bool:
+        """Return whether an equal value could have a different encoding.
+
+        Args:
+            data: The encoded bytes.
+        """
+        try:
+            return type(self._codecs[self._state.followed].decode(data)) not in _OF_ONE_FORM
+        except Exception:  # noqa: BLE001 - whatever a codec raises
+            return False
+
+    def _announce(self, codec: str, data: bytes) -> None:
+        """Tell the next command how its values were encoded."""
+        if self._codecs.follows:
+            self._state.pending = Encoding(codec, partial(self._convert_args, codec, data))
+        else:
+            self._state.pending = Encoding(self._codecs.record, None)
+
+    def _convert_args(
+        self, source: str, data: bytes, args: tuple[Any, ...], codec: str
+    ) -> tuple[Any, ...]:
+        converted = self._convert([*args], source, codec)
+        if self._derive_key is not None:
+            essence = self._codecs[codec].essence(self._convert(data, source, codec))
+            converted[0] = self._derive_key(args[0], essence)
+        return tuple(converted)
+
+    def _convert(self, argument: Any, source: str, codec: str) -> Any:
+        """Return an argument with all its encoded values, which are its bytes, in another codec."""
+        if source == codec or not self._codecs.follows:
+            return argument
+        if isinstance(argument, list | tuple):
+            return [self._convert(one, source, codec) for one in argument]
+        if isinstance(argument, dict):
+            return {key: self._convert(one, source, codec) for key, one in argument.items()}
+        if type(argument) is not bytes:
+            return argument
+        where = self._where.removesuffix(", key")
+        try:
+            data = self._codecs[codec].encode(self._codecs[source].decode(argument))
+        except Exception as error:
+            raise UsageError(
+                f"{where}: the recorded codec, {codec}, cannot encode this value: {error}; "
+                "to store other types, pass type= or codec="
+            ) from error
+        if len(data) > self._limit():
+            raise TooLarge(
+                f"{where}: a value of {len(data)} bytes in {codec}; "
+                f"{self._limit()} are allowed (value_bytes_max)"
+            )
+        return data
+
+    def _at(self, key: str) -> str:
+        return f"{self._where} {key!r}" if key else self._where
+
+    def __repr__(self) -> str:
+        return f"<values of {self.name}>"
+
+
+class Encoded:
+    """A freshly encoded value to keep across an `await`, during which the codec may change."""
+
+    __slots__ = ("_codec", "_data", "_values")
+
+    def __init__(self, values: Values[Any], data: bytes) -> None:
+        self._values, self._data = values, data
+        self._codec = values._state.followed  # noqa: SLF001 - of this module
+
+    def current(self) -> bytes:
+        """Return the bytes in the codec that is now in use."""
+        values = self._values
+        data: bytes = values._convert(self._data, self._codec, values._state.followed)  # noqa: SLF001
+        return data
+
+    def to_send(self) -> bytes:
+        """Return the bytes for the next command, which converts them if necessary."""
+        self._values._announce(self._codec, self._data)  # noqa: SLF001 - of this module
+        return self._data
+
+
+class _Functions(NamedTuple):
+    name: str
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    essence: Callable[[bytes], bytes]
+    merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
+
+
+class _Codecs(dict[str, _Functions]):
+    """A proxy's functions for each codec that the record may call for."""
+
+    def __init__(self, kind: object, explicit: Any, *, follows: bool) -> None:
+        self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if follows else explicit)
+        self._kind = kind
+        self.follows = follows
+        self.record = ""
+        """What an explicit codec records. Raw access is to values of any codec, so it has none."""
+        if isinstance(explicit, PreEncoded):
+            self.record = explicit.name
+        elif explicit not in (None, "bytes"):
+            self.record = next((one for one in BUILT_IN_CODECS if one == explicit), CUSTOM_CODEC)
+
+    def __missing__(self, codec: str) -> _Functions:
+        try:
+            self[codec] = _functions(self._kind, codec) if self.follows else self[DEFAULT_CODEC]
+        except UsageError as error:
+            fail = partial(_unusable, f"{error}; pass codec= to override the recorded codec")
+            self[codec] = _Functions(codec, fail, fail, fail)
+        return self[codec]
+
+
+def _unusable(reason: str, value: object) -> NoReturn:
+    raise TypeError(reason)
+
+
+def _functions(kind: object, codec: Any) -> _Functions:
+    """Return the codec's name, and how it encodes and decodes."""
+    if codec == "bytes":
+        if kind not in (None, bytes):
+            raise UsageError(f'codec="bytes" stores bytes, not {_type_name(kind)}')
+        return _Functions("bytes", _same_bytes, _same_bytes, _same_bytes)
+    if codec == "msgpack":
+        name, encode, decode = "msgpack", pack_value, unpack_value
+    elif codec == "json":
+        name, encode, decode = "json", _to_json, _from_json
+    elif callable(getattr(codec, "encode", None)) and callable(getattr(codec, "decode", None)):
+        if kind is not None:
+            raise UsageError("give either type= or a codec of your own, not both")
+        name, encode, decode = type(codec).__name__, codec.encode, codec.decode
+        return _Functions(name, encode, decode, lambda data: encode(decode(data)), _cannot_merge)
+    else:
+        raise UsageError(
+            f'codec={codec!r}: "msgpack", "json", "bytes" or an object with encode and decode'
+        )
+    if kind is None:
+        return _Functions(name, encode, decode, lambda data: encode(_in_order(decode(data))))
+    return _structured(kind, name, encode, decode)
+
+
+def _structured(
+    kind: object, name: str, encode: Callable[[object], bytes], decode: Callable[[bytes], object]
+) -> _Functions:
+    from folkmoot.primitives.values.typed_values import Structure  # cattrs takes 0.1 s to import
+
+    structure = Structure(kind, raw_bytes=name == "msgpack")
+
+    def encode_structure(value: object) -> bytes:
+        try:
+            data = encode(structure.take_apart(value))
+        except Exception as error:
+            field = structure.field_refused(value, encode)
+            if not field:
+                raise
+            raise TypeError(f"field {field}: {error}") from error
+        if kind not in _OF_ONE_FORM:
+            structure.check(value, decode(data))
+        return data
+
+    def decode_structure(data: bytes) -> object:
+        return structure.put_together(decode(data))
+
+    def essence(data: bytes) -> bytes:
+        return encode(_in_order(structure.essence(decode(data))))
+
+    def rewrite(data: object) -> object:
+        return decode(encode(structure.take_apart(structure.put_together(data))))
+
+    def merge(stored: bytes, data: bytes) -> bytes:
+        return encode(restore_unknown(decode(stored), decode(data), rewrite))
+
+    return _Functions(
+        f"{name} of {_type_name(kind)}", encode_structure, decode_structure, essence, merge
+    )
+
+
+def _in_order(data: Any) -> Any:
+    """Return plain data with the keys of all its dicts sorted."""
+    if isinstance(data, dict):
+        keys = sorted(data, key=lambda key: (type(key) is bytes, key))
+        return {key: _in_order(data[key]) for key in keys}
+    return [*map(_in_order, data)] if isinstance(data, list | tuple) else data
+
+
+def _type_name(kind: object) -> str:
+    return kind.__qualname__ if isinstance(kind, type) else str(kind)
+
+
+def _same_bytes(value: bytes) -> bytes:
+    if type(value) is not bytes:
+        raise TypeError("bytes are needed")
+    return value
+
+
+def _cannot_merge(stored: bytes, data: bytes) -> NoReturn:
+    raise ValueError("a custom codec hides them; use type=, or omit keep_unknown")
+
+
+def _to_json(value: object) -> bytes:
+    # Sorted keys: equal values are equal bytes, which replace(if_value=) compares.
+    text = json.dumps(
+        value, ensure_ascii=False, allow_nan=False, sort_keys=True, default=json_default
+    )
+    return text.encode()
+
+
+def _from_json(data: bytes) -> object:
+    return json.loads(data)

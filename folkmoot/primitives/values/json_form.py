@@ -1,0 +1,143 @@
+"""A lossless JSON form of stored values, for export files and the console.
+
+Pure: no I/O, no clock, no randomness. What JSON cannot carry becomes an object with one tag:
+
+    {"$bytes": "AP8="}              bytes, in Base64
+    {"$int": "9007199254740993"}    an integer that JavaScript and jq would round
+    {"$float": "nan"}               also "inf" and "-inf"
+    {"$map": [[1, "a"]]}            a dict with keys that are not strings, or that resembles a tag
+    {"$raw": "gAQ="}                a whole stored value that its codec does not reproduce exactly
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import functools
+import json
+import math
+import sys
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, NoReturn
+
+from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.primitives.values.encoding import CodecName, Values
+
+RAW = "$raw"
+_EXACT_INT_MAX = (1 << 53) - 1
+
+
+def to_form(value: object) -> Any:
+    """Return plain data as data that strict JSON can carry."""
+    if isinstance(value, bytes):
+        return {"$bytes": base64.b64encode(value).decode()}
+    if isinstance(value, int) and abs(value) > _EXACT_INT_MAX:
+        return {"$int": str(value)}
+    if isinstance(value, float) and not math.isfinite(value):
+        return {"$float": str(value)}
+    if isinstance(value, list | tuple):
+        return [to_form(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if _tag(value) is None and all(isinstance(key, str) for key in value):
+        return {key: to_form(item) for key, item in value.items()}
+    return {"$map": [[to_form(key), to_form(item)] for key, item in value.items()]}
+
+
+def from_form(form: object) -> Any:
+    """Reverse `to_form`. Raises UsageError for a malformed tag."""
+    if isinstance(form, list):
+        return [from_form(item) for item in form]
+    if not isinstance(form, dict):
+        return form
+    tag = _tag(form)
+    if tag is None:
+        return {key: from_form(item) for key, item in form.items()}
+    if tag == RAW:
+        raise UsageError(f"{RAW} stands for a whole stored value: use $bytes inside a value")
+    return _untag(tag, form[tag])
+
+
+def stored_to_form(data: bytes, codec: CodecName) -> Any:
+    """Return a form from which `stored_from_form` restores exactly `data`, whatever it holds."""
+    with contextlib.suppress(FolkmootError, RecursionError):
+        form = to_form(plain_values(codec).decode("", data))
+        if stored_from_form(form, codec) == data:
+            return form
+    return {RAW: base64.b64encode(data).decode()}
+
+
+def stored_from_form(form: object, codec: CodecName) -> bytes:
+    """Return the bytes to store. Raises UsageError if the codec cannot encode the value."""
+    if isinstance(form, dict) and _tag(form) == RAW:
+        return bytes(_untag(RAW, form[RAW]))
+    try:
+        return plain_values(codec).encode("", from_form(form))
+    except RecursionError:
+        raise UsageError("the value is nested too deeply") from None
+
+
+def loads(text: str) -> Any:
+    """Parse strict JSON. Raises ValueError, also for duplicate keys and numbers that overflow."""
+    try:
+        return _STRICT_DECODER.decode(text)
+    except RecursionError:
+        raise ValueError("the value is nested too deeply") from None
+
+
+@functools.cache
+def plain_values(codec: CodecName) -> Values[Any]:
+    """Return a built-in codec without a size limit."""
+    return Values(None, codec, bytes_max=lambda: sys.maxsize)
+
+
+def _tag(value: dict[Any, Any]) -> str | None:
+    key = next(iter(value)) if len(value) == 1 else None
+    return key if key in _TAGS else None
+
+
+def _untag(tag: str, content: object) -> Any:
+    kind, convert, expected = _TAGS[tag]
+    if isinstance(content, kind):
+        with contextlib.suppress(TypeError, ValueError):
+            return convert(content)
+    raise UsageError(f"{tag} is {content!r:.40}: expected {expected}")
+
+
+def _from_pairs(pairs: list[Any]) -> dict[Any, Any]:
+    if not all(isinstance(pair, list) for pair in pairs):
+        raise TypeError("not a pair")
+    return _unique([(from_form(key), from_form(item)) for key, item in pairs])
+
+
+def _unique(pairs: list[tuple[Any, Any]]) -> dict[Any, Any]:
+    found = dict(pairs)
+    if len(found) < len(pairs):
+        [(key, _)] = Counter(key for key, _ in pairs).most_common(1)
+        raise ValueError(f"the key {key!r} appears more than once: remove the duplicate")
+    return found
+
+
+def _finite(digits: str) -> float:
+    if math.isinf(number := float(digits)):
+        raise ValueError(f"the number {digits:.40} is too large for a float")
+    return number
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f'{name} is not valid JSON: write {{"$float": "{float(name)}"}}')
+
+
+_from_base64 = functools.partial(base64.b64decode, validate=True)
+_TAGS: dict[str, tuple[type, Callable[[Any], object], str]] = {
+    "$bytes": (str, _from_base64, "a Base64 string"),
+    "$int": (str, int, "a string of digits"),
+    "$float": (str, float, '"nan", "inf" or "-inf"'),
+    "$map": (list, _from_pairs, "a list of [key, value] pairs with distinct keys"),
+    RAW: (str, _from_base64, "a Base64 string"),
+}
+_decoder = functools.partial(json.JSONDecoder, object_pairs_hook=_unique, parse_float=_finite)
+_STRICT_DECODER = _decoder(parse_constant=_reject_constant)
+DECODER = _decoder()
+"""Like `loads`, but accepts the NaN and Infinity that Python's `json` module writes."""

@@ -1,0 +1,458 @@
+"""Typed values: attrs classes, dataclasses, models and types made of these, as plain data.
+
+Pure: no I/O, no clock, no randomness. Imported only where a proxy has a `type=`: it loads cattrs.
+
+The type is the caller's; the data names none, and nothing is ever imported because data says so.
+Reading is strict: a field declared int takes no "12", no True and no 1.0. Fields that the data has
+and the class has not are passed over, and fields with a default may be missing, so that programs of
+two versions can share a map.
+
+What is written is read back at once, and refused unless it comes back as it was: cattrs writes
+whatever it can iterate or finds the fields in, and a class may change a field each time it is made.
+What has no plain form gets one:
+
+    datetime, date, time, UUID, Decimal, paths, IP addresses    text, as they print themselves
+    timedelta                                                   seconds
+    sets                                                        lists, in order
+    enumerations                                                their values, or else their names
+    numbers as keys of a dict                                   text
+    what has no declared type, or a union with str              comes back as that text, or list
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence, Set
+from datetime import time, timedelta
+from decimal import Decimal
+from enum import Enum
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any, get_args, get_origin, get_type_hints
+from uuid import UUID
+
+import cattrs
+from cattrs.cols import is_namedtuple
+from cattrs.gen import make_mapping_unstructure_fn
+from cattrs.preconf.json import make_converter
+
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import plain_scalar
+from folkmoot.primitives.values.typed_fields import (
+    ABSENT,
+    Fields,
+    field_types,
+    has_fields,
+    is_compared,
+    resolve_names,
+)
+from folkmoot.primitives.values.typed_models import is_model, model_items, register_models
+
+_PLAIN = (int, float, str, bool, bytes)
+_LEAVES = frozenset({*_PLAIN, type(None)})
+_MADE_ANEW = ", as the class changes it each time it is made: do that before, in a function"
+_PRINTED: tuple[type, ...] = (UUID, Decimal, IPv4Address, IPv6Address)
+
+
+class Structure:
+    """A codec of one type: takes its values apart and puts them together.
+
+    Raises UsageError for a type that cannot be.
+    """
+
+    __slots__ = ("_brief", "_converter", "_exact", "_fields", "_kind", "_raw_bytes")
+
+    def __init__(self, kind: Any, *, raw_bytes: bool) -> None:
+        if isinstance(kind, str):
+            raise UsageError(f"type={kind!r} is not a type: did you mean codec={kind!r}?")
+        resolve_names(kind)
+        self._kind = kind
+        self._exact = isinstance(kind, type) and has_fields(kind)
+        self._raw_bytes = raw_bytes
+        self._converter, self._fields = _converter(raw_bytes, is_brief=False)
+        self._brief: cattrs.Converter | None = None
+        error = self._refusal(kind)
+        if error is not None:
+            field, wrong = self._at_fault(kind)
+            why = str(error)
+            if isinstance(error, cattrs.StructureHandlerNotFoundError):
+                why = f"{wrong!r} has no form as plain data"
+            if isinstance(wrong, type) and has_fields(wrong) and not field_types(wrong):
+                why = f"{wrong!r} names a type that its module does not define"
+            where = f"field {field}: " if field else ""
+            raise UsageError(
+                f"type={kind!r} cannot be stored: {where}{why}; use one that has (the page "
+                "on maps lists them), or a codec with encode and decode"
+            ) from error
+
+    def take_apart(self, value: object) -> object:
+        """Return the value as plain data. Raises TypeError for a value of another type."""
+        kind = self._kind
+        if self._exact and type(value) is not kind:
+            # A subclass would pass, and silently lose the fields that it adds.
+            raise TypeError(f"exactly {kind.__qualname__} is needed")
+        if hasattr(kind, "__required_keys__"):  # a TypedDict, also of typing_extensions
+            _need(dict, value)
+        elif isinstance(kind, type) and kind is not Any and not self._exact:
+            _need(kind, plain_scalar(value) if kind in _PLAIN else value)
+        try:
+            return self._converter.unstructure(value, unstructure_as=kind)
+        except KeyError as error:  # of a TypedDict
+            raise TypeError(f"key {error} is missing") from error
+
+    def put_together(self, data: object) -> object:
+        """Return the value that plain data describes. Raises ValueError saying what is wrong."""
+        try:
+            return self._converter.structure(data, self._kind)
+        except cattrs.BaseValidationError as error:
+            raise ValueError("; ".join(cattrs.transform_error(error))) from error
+
+    def essence(self, data: object) -> object:
+        """Return plain data that is equal for all data of one value, whichever version wrote it."""
+        if self._brief is None:
+            self._brief, _ = _converter(self._raw_bytes, is_brief=True)
+        return self._brief.unstructure(self.put_together(data), unstructure_as=self._kind)
+
+    def check(self, value: object, data: object) -> None:
+        """Raise TypeError unless the value comes back from what it was written as."""
+        try:
+            back = self.put_together(data)
+        except Exception as error:
+            raise TypeError(f"it could not be read back: {error}") from error
+        loss = self._loss(value, back)
+        if loss:
+            raise TypeError(f"${loss}")
+
+    def _loss(self, value: Any, back: Any) -> str:
+        """Say where and how what has come back differs; empty: nothing is lost."""
+        if type(value) is not type(back) and type(back) in _LEAVES:
+            value = plain_scalar(value)
+        kind = type(value)
+        if kind in _LEAVES and kind is type(back) and value == back:
+            return ""
+        if is_model(kind):
+            return self._loss_of_model(value, back)
+        if isinstance(value, Mapping) and isinstance(back, Mapping):
+            return self._loss_of_items(value, back)
+        if _is_collection(value) and _is_collection(back):
+            return self._loss_of_elements(value, back)
+        if kind is type(back):
+            return self._loss_of_fields(value, back) if has_fields(kind) else _change(value, back)
+        if has_fields(kind):
+            is_kept = type(back) is dict  # no type was declared
+        else:
+            is_plain, plain = kind in _LEAVES or type(back) in _LEAVES, self._converter.unstructure
+            is_kept = value == back or (is_plain and plain(value) == plain(back))
+        if is_kept:
+            return ""
+        return f": {kind.__qualname__} would come back as {type(back).__qualname__}"
+
+    def _loss_of_model(self, value: object, back: object) -> str:
+        if type(back) is dict:  # no type was declared
+            back = self._converter.structure(back, type(value))
+        # Box(...) is read back as Box[int], which is a subclass.
+        if not isinstance(back, type(value)):
+            return f": {type(value).__qualname__} would come back as {type(back).__qualname__}"
+        found = model_items(back)
+        for name, item in model_items(value).items():
+            if loss := self._loss(item, found.get(name, ABSENT)):
+                return f".{name}{loss}"
+        return ""
+
+    def _loss_of_fields(self, value: object, back: object) -> str:
+        for name in self._fields.stored(type(value)):
+            loss = self._loss(getattr(value, name, ABSENT), getattr(back, name, ABSENT))
+            if loss and (is_compared(type(value), name) or not loss.endswith(_MADE_ANEW)):
+                return f".{name}{loss}"
+        return ""
+
+    def _loss_of_items(self, value: Mapping[Any, Any], back: Mapping[Any, Any]) -> str:
+        plain = self._converter.unstructure
+        if not value.keys() <= back.keys():  # where no type was declared they come back as text
+            value, back = ({plain(key): one[key] for key in one} for one in (value, back))
+        for key, item in value.items():
+            if key not in back:
+                return f": key {key!r} would come back as another, or not at all"
+            if loss := self._loss(item, back[key]):
+                return f"[{key!r}]{loss}"
+        return ""
+
+    def _loss_of_elements(self, value: Any, back: Any) -> str:
+        if len(value) != len(back):
+            return f": of {len(value)} elements, {len(back)} would come back"
+        if isinstance(value, Set) or isinstance(back, Set):
+            if value == back:
+                return ""
+            plain = self._converter.unstructure
+            value, back = (sorted(one, key=lambda item: repr(plain(item))) for one in (value, back))
+        for position, pair in enumerate(zip(value, back, strict=True)):
+            if loss := self._loss(*pair):
+                return f"[{position}]{loss}"
+        return ""
+
+    def field_refused(self, value: object, encode: Callable[[object], bytes]) -> str:
+        """Name the field for which a value cannot be encoded; empty: it is not a field."""
+        if not self._exact or type(value) is not self._kind:
+            return ""
+        stored = self._fields.stored(self._kind)
+        for name, kind in field_types(self._kind).items():
+            if name not in stored:
+                continue
+            try:
+                encode(self._converter.unstructure(getattr(value, name), unstructure_as=kind))
+            except Exception:  # noqa: BLE001 - whatever it is, the value was refused for it
+                return name
+        return ""
+
+    def _refusal(self, kind: object) -> Exception | None:
+        """Why no value of a type can be stored; None: they can."""
+        try:
+            self._converter.get_structure_hook(kind)
+            self._converter.get_unstructure_hook(kind)
+        except Exception as error:  # noqa: BLE001 - it comes from the caller's class
+            return error
+        return None
+
+    def _at_fault(self, kind: object) -> tuple[str, object]:
+        """Return the field for which a type is refused, as a path, and the type that is to blame.
+
+        That is the first that is refused while all that it is made of is not.
+        """
+        waiting: list[tuple[str, object]] = [("", kind)]
+        for path, whole in waiting:
+            prefix = f"{path}." if path else ""
+            parts = [(prefix + name, part) for name, part in field_types(whole).items()]
+            parts += [(path, part) for part in get_args(whole) if not isinstance(part, list)]
+            refused = [(where, part) for where, part in parts if self._refusal(part) is not None]
+            if not refused:
+                return path, whole
+            seen = [part for _, part in waiting]  # a class may be made of itself
+            waiting += [(where, part) for where, part in refused if part not in seen]
+        return "", kind
+
+
+def _change(value: object, back: object) -> str:
+    """Say how two leaves of one type differ. NaN, and a time in a repeated hour, equal nothing."""
+    if hasattr(value, "get_secret_value") and value != back:  # all secrets print alike
+        return ": the secret would be stored masked; add a field serializer that reveals it"
+    if value == back or str(value) == str(back):
+        return ""
+    return f": {value!r:.60} would come back as {back!r:.60}{_MADE_ANEW}"
+
+
+def _is_collection(value: object) -> bool:
+    return isinstance(value, Sequence | Set) and not isinstance(value, str | bytes | bytearray)
+
+
+def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fields]:
+    converter = make_converter(unstruct_collection_overrides={Set: _in_order})
+    for kind in _PLAIN:
+        if raw_bytes or kind is not bytes:  # in JSON, cattrs makes text of bytes
+            converter.register_structure_hook(kind, _strict)
+            converter.register_unstructure_hook(kind, _checked(kind))
+    converter.register_unstructure_hook(float, _checked(float, float))  # 1 is written as 1.0 is
+    for printed in _PRINTED:
+        converter.register_structure_hook(printed, _from_text)
+        converter.register_unstructure_hook(printed, _checked(printed, str))
+    converter.register_structure_hook(time, lambda value, _: time.fromisoformat(value))
+    converter.register_unstructure_hook(time, _checked(time, _time_as_text))
+    converter.register_structure_hook(timedelta, _from_seconds)
+    converter.register_unstructure_hook(timedelta, _checked(timedelta, _to_seconds))
+    converter.register_structure_hook_factory(_is_stored_by_name, lambda _: _from_name)
+    converter.register_unstructure_hook_factory(_is_stored_by_name, lambda _: _to_name)
+    converter.register_unstructure_hook_factory(_has_number_keys, _write_number_keys)
+    _tell_types_of_named_tuples(converter)
+    _look_through_qualifiers(converter)
+    fields = Fields(converter, is_brief=is_brief)
+    _need_containers(converter)
+    register_models(converter, is_brief=is_brief)
+    return converter, fields
+
+
+def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:
+    """Resolve them, which cattrs does not do where `from __future__ import annotations` stands."""
+
+    def plain(kind: object) -> object:
+        return tuple[tuple(get_type_hints(kind).values())]  # type: ignore[misc]
+
+    def read(kind: Any) -> Callable[[object, object], object]:
+        hook = converter.get_structure_hook(plain(kind))
+        return lambda data, _: kind(*hook(data, plain(kind)))
+
+    converter.register_structure_hook_factory(is_namedtuple, read)
+    converter.register_unstructure_hook_factory(
+        is_namedtuple, lambda kind: converter.get_unstructure_hook(plain(kind))
+    )
+
+
+def _look_through_qualifiers(converter: cattrs.Converter) -> None:
+    """Take a TypedDict's `ReadOnly[X]` for X, which cattrs does not do."""
+
+    def is_qualified(kind: object) -> bool:
+        # By name: typing has ReadOnly from Python 3.13 on, and typing_extensions before.
+        return getattr(get_origin(kind), "_name", "") in ("ReadOnly", "Required", "NotRequired")
+
+    converter.register_structure_hook_func(
+        is_qualified, lambda data, kind: converter.structure(data, get_args(kind)[0])
+    )
+    converter.register_unstructure_hook_factory(
+        is_qualified, lambda kind: converter.get_unstructure_hook(get_args(kind)[0])
+    )
+
+
+def _need_containers(converter: cattrs.Converter) -> None:
+    """Let an object and a list be made of nothing else.
+
+    cattrs makes a list of characters from a text, and from any text an object whose fields all have
+    defaults; else it names a field that is wrong, where there are no fields at all.
+    """
+    wrapped: set[object] = set()  # whose own hook is being looked up
+
+    def is_container(kind: object) -> bool:
+        return kind not in wrapped and _container_of(kind) is not None
+
+    def wrap(kind: object) -> Callable[[object, object], object]:
+        container = _container_of(kind)
+        assert container is not None, f"{kind} was taken for a container"
+        wrapped.add(kind)
+        try:
+            structure = converter.get_structure_hook(kind, cache_result=False)
+        finally:
+            wrapped.discard(kind)
+        if _has_number_keys(kind):
+            structure = _read_number_keys(structure)
+
+        def hook(data: object, _: object) -> object:
+            if not isinstance(data, container):
+                there, needed = _NAMES.get(type(data), "something else"), _NAMES[container]
+                raise TypeError(f"the whole value is {there}, and {needed} is needed")
+            return structure(data, kind)
+
+        return hook
+
+    converter.register_structure_hook_factory(is_container, wrap)
+
+
+_NAMES: dict[type, str] = {
+    str: "a text",
+    bytes: "bytes",
+    bool: "true or false",
+    int: "a number",
+    float: "a number",
+    type(None): "None",
+    list: "a list",
+    dict: "an object with fields",
+}
+
+
+def _container_of(kind: object) -> type | None:
+    """Return what values of this type are as plain data: dict, list, or None for neither."""
+    origin = get_origin(kind) or kind
+    if not isinstance(origin, type) or issubclass(origin, str | bytes | bytearray):
+        return None
+    if has_fields(origin) or issubclass(origin, Mapping):
+        return dict
+    return list if issubclass(origin, Sequence | Set) else None
+
+
+def _same(value: object) -> Any:
+    return value
+
+
+def _checked(kind: type, write: Callable[[Any], object] = _same) -> Callable[[object], object]:
+    """Make a hook that writes only what will be taken back: or it is stored, and lost."""
+
+    def check(value: object) -> object:
+        if isinstance(value, Enum):
+            return value.value
+        if type(value) is not kind:
+            value = plain_scalar(value)
+        _need(kind, value)
+        return write(value)
+
+    return check
+
+
+def _strict(value: Any, kind: Any) -> object:
+    if kind not in _PLAIN:
+        return kind(value)  # an enumeration of these, for hooks count for subclasses as well
+    _need(kind, value)
+    return float(value) if kind is float else value
+
+
+def _need(kind: type, value: object) -> None:
+    if type(value) is kind or (kind is float and type(value) is int):
+        return
+    if kind in _PLAIN or not isinstance(value, kind):
+        raise TypeError(f"{kind.__qualname__} is needed, not {type(value).__qualname__}")
+
+
+def _from_text(value: Any, kind: Any) -> Any:
+    _need(str, value)
+    return kind(value)
+
+
+def _time_as_text(value: time) -> str:
+    if value.tzinfo is not None and value.utcoffset() is None:
+        raise ValueError(f"{value!r} would lose its zone: keep the zone's name in another field")
+    return value.isoformat()
+
+
+def _to_seconds(value: timedelta) -> float:
+    seconds = value.total_seconds()
+    if timedelta(seconds=seconds) != value:
+        raise ValueError(f"{value!r} is so long that it cannot be told to the microsecond")
+    return seconds
+
+
+def _from_seconds(value: Any, _: object) -> timedelta:
+    _need(float, value)
+    return timedelta(seconds=value)
+
+
+def _is_stored_by_name(kind: Any) -> bool:
+    """Whether it is an enumeration whose values would not come back as they are: tuples, say."""
+    is_enumeration = isinstance(kind, type) and issubclass(kind, Enum)
+    return is_enumeration and not all(isinstance(member.value, _PLAIN) for member in kind)
+
+
+def _from_name(value: object, kind: Any) -> object:
+    return kind[value]
+
+
+def _to_name(value: Any) -> object:
+    _need(Enum, value)
+    return value.name
+
+
+def _has_number_keys(kind: object) -> bool:
+    """Whether it is a dict whose keys are numbers: as plain data they are text."""
+    if not issubclass(get_origin(kind) or object, Mapping):
+        return False
+    key = get_args(kind)[0]
+    key = getattr(key, "__supertype__", key)  # of a NewType
+    if isinstance(key, type) and issubclass(key, Enum):
+        return all(isinstance(member.value, int | float) for member in key)
+    return isinstance(key, type) and issubclass(key, (int, float))
+
+
+def _read_number_keys(
+    structure: Callable[[object, object], object],
+) -> Callable[[Any, object], object]:
+    def read(data: Mapping[str, object], kind: object) -> object:
+        return structure({json.loads(key): value for key, value in data.items()}, kind)
+
+    return read
+
+
+def _write_number_keys(kind: object, converter: cattrs.Converter) -> Callable[[object], object]:
+    unstructure = make_mapping_unstructure_fn(kind, converter, dict)
+
+    def write(value: Any) -> dict[str, object]:
+        return {json.dumps(key): item for key, item in unstructure(value).items()}
+
+    return write
+
+
+def _in_order(items: Set[object]) -> list[object]:
+    # Equal sets become equal bytes, whatever the order in which they hash.
+    return sorted(items, key=repr)

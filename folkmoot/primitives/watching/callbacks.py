@@ -1,0 +1,193 @@
+"""Callbacks: a task that reads a watch or a subscription and calls a function for each item."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
+
+import anyio
+from anyio.lowlevel import checkpoint
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import (
+    ClosedError,
+    FolkmootError,
+    ResourceBroken,
+    ResourceDeleted,
+    SessionClosed,
+    UsageError,
+)
+from folkmoot.transport.backend import IN_CALLBACK, is_stray_cancellation
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.driver import SessionDriver
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+CLOSED = (ClosedError, SessionClosed, StopAsyncIteration)
+"""The errors by which a reader reports that it or its client was closed."""
+_PERMANENT = (*CLOSED, ResourceDeleted, ResourceBroken, UsageError)
+_FIRST_DELAY_S = 1.0
+_DELAY_MAX_S = 30.0
+
+
+class Stream(Protocol[T_co]):
+    """A watch or a subscription."""
+
+    async def __aenter__(self) -> object: ...
+
+    async def __anext__(self) -> T_co: ...
+
+    def close(self) -> None:
+        """End the iteration."""
+
+
+async def next_item(
+    stream: Stream[T], client: SessionDriver[Any], failed: Callable[[FolkmootError], object] = bool
+) -> T:
+    """Read in the background: log and retry the errors that an operator can resolve."""
+    delay_s = _FIRST_DELAY_S
+    while True:
+        try:
+            return await stream.__anext__()
+        except _PERMANENT:
+            raise
+        except FolkmootError as error:
+            client.warn(f"{stream!r} is not updating; retrying in {delay_s:g} s: {error}")
+            failed(error)
+        await client.sleep(delay_s)
+        delay_s = min(2 * delay_s, _DELAY_MAX_S)
+
+
+def check_callback(function: object) -> None:
+    """Raise UsageError unless calling `function` with one argument runs its body."""
+    if not callable(function):
+        raise UsageError(f"callback {function!r} is not callable: pass the function itself")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise UsageError(f"callback {function!r} is a generator and would never run: remove yield")
+    try:
+        inspect.signature(function, follow_wrapped=False).bind(None)
+    except ValueError:
+        pass  # some built-in functions have no signature
+    except TypeError as error:
+        raise UsageError(f"callback {function!r} must accept one argument: {error}") from None
+
+
+@instead({"with": "async with resource.on_change(function):"})
+class Callback:
+    """A registered callback, returned by `on_change()` and `on_message()`.
+
+    Await it, or enter it with `async with`, to wait until it is subscribed. It runs in its own task
+    until it or the cluster is closed. Leaving the block closes it and waits for a running call.
+    """
+
+    def __init__(
+        self, client: SessionDriver[Any], stream: Stream[T], function: Callable[[T], object]
+    ) -> None:
+        check_callback(function)
+        self.error: Exception | None = None
+        """The error that ended the subscription, such as `ResourceDeleted`."""
+        self._client = client
+        self._stream: Stream[Any] = stream
+        self._function: Callable[[Any], object] = function
+        self._is_closed = self._is_calling = False
+        client.start_task(self._run)
+        self._scope = anyio.CancelScope()
+        self._started, self._finished = anyio.Event(), anyio.Event()
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the function will not be called again."""
+        return self._is_closed
+
+    def close(self) -> None:
+        """Unsubscribe without waiting. A running call finishes, and may call this. Idempotent."""
+        self._is_closed = True
+        self._stream.close()
+        if not self._is_calling:
+            self._scope.cancel()
+
+    def __await__(self) -> Generator[Any, None, Self]:
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._started.wait()
+        except BaseException:
+            self.close()
+            raise
+        if self.error is not None:
+            raise self.error
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self.close()
+        try:
+            if error is None or isinstance(error, Exception):
+                await self._finished.wait()
+        finally:
+            self._scope.cancel()
+
+    async def _run(self) -> None:
+        IN_CALLBACK.set(True)
+        try:
+            with self._scope:
+                await self._stream.__aenter__()
+                self._started.set()
+                while not self._is_closed:
+                    await checkpoint()  # a backlog must not starve the session's heartbeats
+                    await self._call(await next_item(self._stream, self._client))
+        except CLOSED:
+            pass
+        except Exception as error:  # noqa: BLE001 - it would end the client
+            self.error = error
+            self._client.log_error(repr(self), error)
+        finally:
+            self.close()
+            self._started.set()
+            self._finished.set()
+
+    async def _call(self, item: object) -> None:
+        self._is_calling = True
+        try:
+            result = self._function(item)
+            if inspect.isawaitable(result):
+                await result
+        except BaseException as error:
+            if not isinstance(error, Exception) and not is_stray_cancellation(error):
+                raise
+            self._client.log_error(repr(self), error)
+        finally:
+            self._is_calling = False
+
+    def __repr__(self) -> str:
+        return f"<callback {self._function!r} on {self._stream!r}>"
+
+
+class _HasWatch(Protocol[P, T_co]):
+    _client: SessionDriver[Any]
+
+    def watch(self, *args: P.args, **kwargs: P.kwargs) -> Stream[T_co]: ...
+
+
+class Watchable:
+    """Adds `on_change()` to a proxy that has a `watch()` method."""
+
+    def on_change(
+        self: _HasWatch[P, T], function: Callable[[T], object], *args: P.args, **options: P.kwargs
+    ) -> Callback:
+        """Call a function with each event of `watch()`, including `Resync`, one at a time.
+
+        Args:
+            function: A regular or async function. If it raises, the error is logged and it stays
+                subscribed.
+            *args: The arguments of `watch()`.
+            **options: The options of `watch()`, such as `initial`.
+
+        Returns:
+            A handle to await or to enter with `async with`.
+        """
+        return Callback(self._client, self.watch(*args, **options), function)

@@ -1,0 +1,152 @@
+"""An index of those who wait for a number to lie in a range.
+
+Pure: no I/O, no clock, no randomness. A part of the counter's replicated state: it decides who is
+satisfied by a value, and the counter tells them.
+
+A change costs as much as there are waiters that it satisfies, not as there are that wait: else one
+client with many requests would hold up every server at each change.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from operator import attrgetter
+
+import attrs
+
+from folkmoot.core.errors import LimitExceeded
+from folkmoot.primitives.base.waiting_machine import WaitList
+
+RANGES_MAX = 100
+"""Ranges with two bounds that differ: each is looked at whenever the number changes. However many
+may wait for the same one.
+"""
+_SMALL = 64
+
+
+@attrs.define(eq=False)
+class RangeWaiter:
+    """One request of a session."""
+
+    session: int
+    request: int
+    at_least: int
+    at_most: int
+    since: int
+    """Log time, milliseconds."""
+
+
+_fields = attrgetter(*(field.name for field in attrs.fields(RangeWaiter)))
+
+_Ordered = tuple[int, int, RangeWaiter]
+"""A bound, the number of the request in their order, and the request."""
+
+
+class Waiters(WaitList[RangeWaiter]):
+    """Requests, arranged by their ranges.
+
+    - The present value satisfies none of them.
+    - Each is in one more place by its range within `low` and `high`, the number's own bounds: in a
+      heap if one end is open, under its value if there is but one, else in `_between` under its
+      range. All but the last hold requests that were withdrawn, too: at most as many as there are
+      others, and a few.
+    """
+
+    __slots__ = ("_between", "_exact", "_falling", "_high", "_low", "_numbered", "_rising")
+
+    _between: dict[tuple[int, int], dict[tuple[int, int], _Ordered]]
+    _exact: dict[int, list[_Ordered]]
+    _falling: list[_Ordered]
+    _rising: list[_Ordered]
+
+    def __init__(self, low: int, high: int) -> None:
+        super().__init__()
+        self._low, self._high = low, high
+        self._arrange()
+
+    def set_bounds(self, low: int, high: int) -> None:
+        """Reindex the waiters for new bounds of the number."""
+        self._low, self._high = low, high
+        self._arrange()
+
+    def snapshot(self) -> list[object]:
+        """Return the fields of each request, in order."""
+        return list(map(_fields, self.all.values()))
+
+    def check_range(self, waiter: RangeWaiter) -> None:
+        """Raise LimitExceeded for one more range with two bounds, where there are too many."""
+        if (
+            len(self._between) >= RANGES_MAX
+            and self._has_two_bounds(waiter)
+            and (waiter.at_least, waiter.at_most) not in self._between
+        ):
+            raise LimitExceeded(
+                f"{RANGES_MAX} other ranges with two bounds are waited for already: wait for one "
+                "bound, or for one value"
+            )
+
+    def add(self, session: int, request: int, wanted: RangeWaiter) -> None:
+        """Add a request that the present value does not satisfy."""
+        if self._numbered > 2 * len(self.all) + _SMALL:
+            self._arrange()
+        super().add(session, request, wanted)
+        self._place(wanted)
+
+    def remove(self, session: int, request: int) -> RangeWaiter | None:
+        """Forget a request; return its range, or None where it does not wait."""
+        waiter = super().remove(session, request)
+        if waiter is not None and self._has_two_bounds(waiter):
+            span = waiter.at_least, waiter.at_most
+            del self._between[span][session, request]
+            if not self._between[span]:
+                del self._between[span]
+        return waiter
+
+    def take(self, value: int) -> list[RangeWaiter]:
+        """Return those that a new value satisfies, in the order of their coming. They still are
+        to be removed.
+        """
+        if not self.all:
+            return []
+        found: list[_Ordered] = self._exact.pop(value, [])
+        while self._rising and self._rising[0][0] <= value:
+            found.append(heappop(self._rising))
+        while self._falling and -self._falling[0][0] >= value:
+            found.append(heappop(self._falling))
+        for (low, high), waiting in self._between.items():
+            if low <= value <= high:
+                found += waiting.values()
+        return [one[2] for one in sorted(found, key=_number) if self._waits(one[2])]
+
+    def _waits(self, waiter: RangeWaiter) -> bool:
+        return self.all.get((waiter.session, waiter.request)) is waiter
+
+    def _has_two_bounds(self, waiter: RangeWaiter) -> bool:
+        return self._low < waiter.at_least < waiter.at_most < self._high
+
+    def _arrange(self) -> None:
+        """Put all that wait in their places, and let go of those that do not."""
+        self._numbered = 0
+        self._rising = []
+        self._falling = []
+        self._exact = {}
+        self._between = {}
+        for waiter in self.all.values():
+            self._place(waiter)
+
+    def _place(self, waiter: RangeWaiter) -> None:
+        self._numbered += 1
+        low, high = waiter.at_least, waiter.at_most
+        if low == high:
+            self._exact.setdefault(low, []).append((low, self._numbered, waiter))
+        elif high >= self._high:
+            heappush(self._rising, (low, self._numbered, waiter))
+        elif low <= self._low:
+            heappush(self._falling, (-high, self._numbered, waiter))
+        else:
+            waiting = self._between.setdefault((low, high), {})
+            waiting[waiter.session, waiter.request] = low, self._numbered, waiter
+
+
+def _number(one: _Ordered) -> int:
+    return one[1]
