@@ -7,6 +7,7 @@ lives in this package, starts without either.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from folkmoot._old_paths import install as _install_old_paths
 from folkmoot.core.version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -425,6 +426,7 @@ _ALIASES = {"LockGrant": "Grant"}
 """Names from earlier releases, and their current names."""
 
 assert _HOMES.keys() == {*__all__}, _HOMES.keys() ^ {*__all__}
+_install_old_paths()
 
 
 def __getattr__(name: str) -> Any:

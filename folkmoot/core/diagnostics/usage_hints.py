@@ -28,7 +28,7 @@ from folkmoot.core.errors import UsageError
 
 T = TypeVar("T")
 
-_PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
+_PACKAGE = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep
 
 _STATEMENTS = {
     "with": ("__enter__", "__exit__"),
