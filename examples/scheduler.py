@@ -19,7 +19,7 @@ from contextlib import suppress
 import anyio
 
 import folkmoot
-from folkmoot.primitives.coordination.election import Elected, Term
+from folkmoot import Elected, Term
 
 
 async def worker(cluster: folkmoot.Cluster, name: str) -> None:

@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from folkmoot._old_paths import install as _install_old_paths
+from folkmoot._old_paths import moved_submodule as _moved_submodule
 from folkmoot.core.version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -432,7 +433,7 @@ _install_old_paths()
 def __getattr__(name: str) -> Any:
     home = _HOMES.get(name)
     if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return _moved_submodule(__name__, name)
     value = globals()[name] = getattr(import_module(home), _ALIASES.get(name, name))
     return value
 

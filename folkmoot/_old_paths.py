@@ -114,6 +114,14 @@ class _Redirect:
         sys.modules[module.__name__] = sys.modules[NEW_PATHS[module.__name__]]
 
 
+def moved_submodule(package: str, name: str) -> ModuleType:
+    """Resolve attribute access such as `folkmoot.cluster`, for a package's `__getattr__`."""
+    new_path = NEW_PATHS.get(f"{package}.{name}")
+    if new_path is None:
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+    return import_module(new_path)
+
+
 def install() -> None:
     """Register the old paths with the import system."""
     sys.meta_path.append(_Redirect())

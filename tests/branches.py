@@ -34,7 +34,7 @@ def main() -> int:
     has_passed = measure()
     counts = {room: Counter[str]() for room in (*ROOMS, "all")}
     for path, found in json.loads((BUILD / "report.json").read_text())["files"].items():
-        for room in (Path(path).parent.name, "all"):
+        for room in (Path(path).parts[2], "all"):
             counts[room]["branches"] += found["summary"]["num_branches"]
             counts[room]["taken"] += found["summary"]["covered_branches"]
     print(f"| package | branches | taken | share (goal {SHARE_MIN:.0%} total) |\n|---|--:|--:|--:|")

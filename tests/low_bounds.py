@@ -24,6 +24,7 @@ from types import ModuleType
 from unittest import mock
 
 import folkmoot
+from folkmoot._old_paths import NEW_PATHS
 
 Bounds = dict[str, dict[str, tuple[int, ...]]]
 """Module -> constant -> the values that it may get."""
@@ -32,13 +33,13 @@ FEW = (1, 2, 3)
 BYTES = (1, 16, 64)
 
 PORTIONS: Bounds = {
-    "core.replica.client_output": {"RESUMED_MAX": FEW},
-    "core.replica.clients": {"DISCONNECTED_MAX": FEW},
+    "core.replica.serving.output": {"RESUMED_MAX": FEW},
+    "core.replica.serving.clients": {"DISCONNECTED_MAX": FEW},
     "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES},
-    "core.replica.read_queue": {"DECODED_BYTES_MAX": BYTES},
+    "core.replica.serving.read_queue": {"DECODED_BYTES_MAX": BYTES},
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
-    "core.replica.state_comparison": {"STATE_BYTES_MAX": BYTES},
-    "core.sorted_keys": {"_BUCKET": (2, 4)},
+    "core.replica.maintenance.state_comparison": {"STATE_BYTES_MAX": BYTES},
+    "core.util.sorted_keys": {"_BUCKET": (2, 4)},
     "core.state.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
     "core.state.entry_frame": {"DUE_MAX": FEW},
     "core.state.journal": {
@@ -48,35 +49,35 @@ PORTIONS: Bounds = {
         "UNTOLD_MAX": FEW,
     },
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
-    "primitives._grant_queue": {"WALKED_MAX": FEW},
-    "primitives._held_machine": {"GRANTED_MAX": FEW},
-    "primitives._subscription": {"PAGE_MESSAGES": FEW},
-    "primitives._topic_messages": {"PAGE_BYTES_MAX": BYTES},
-    "primitives.map_machine": {"PAGE_KEYS_MAX": FEW, "CLEAR_BYTES_MAX": BYTES},
-    "primitives.queue_machine": {"INLINE_BYTES_MAX": BYTES, "PAGE_BYTES_MAX": BYTES},
-    "primitives.rate_limiter_machine": {"RETURNED_MAX": FEW},
-    "primitives.topic_machine": {"AGED_MAX": FEW, "PAGE_MESSAGES_MAX": FEW},
-    "primitives.tree_machine": {"LOOKED_MAX": FEW},
+    "primitives.base.grant_queue": {"WALKED_MAX": FEW},
+    "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
+    "primitives.watching.subscription": {"PAGE_MESSAGES": FEW},
+    "primitives.messaging._topic_messages": {"PAGE_BYTES_MAX": BYTES},
+    "primitives.maps.map_machine": {"PAGE_KEYS_MAX": FEW, "CLEAR_BYTES_MAX": BYTES},
+    "primitives.messaging.queue_machine": {"INLINE_BYTES_MAX": BYTES, "PAGE_BYTES_MAX": BYTES},
+    "primitives.locking.rate_limiter_machine": {"RETURNED_MAX": FEW},
+    "primitives.messaging.topic_machine": {"AGED_MAX": FEW, "PAGE_MESSAGES_MAX": FEW},
+    "primitives.data.tree_machine": {"LOOKED_MAX": FEW},
 }
 """Beyond these the work is done in several parts, or in another way. No call fails for that."""
 
 LIMITS: Bounds = {
     "core.state.resource_directory": {"OPENED_MAX": (3, 8)},
-    "core.state.together": {"EVENTS_MAX": (3, 8)},
-    "primitives._grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},
-    "primitives._range_waiters": {"RANGES_MAX": FEW},
-    "primitives._subscriptions": {"FILTERS_MAX": FEW, "ALL_FILTERS_MAX": (2, 4)},
-    "primitives._waiting_machine": {"WAITERS_MAX": FEW},
-    "primitives.latch_machine": {"KEYS_MAX": FEW},
-    "primitives.list_machine": {"LENGTH_MAX": FEW},
-    "primitives.map_machine": {
+    "core.state.transactions": {"EVENTS_MAX": (3, 8)},
+    "primitives.base.grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},
+    "primitives.watching.range_waiters": {"RANGES_MAX": FEW},
+    "primitives.watching.subscription_table": {"FILTERS_MAX": FEW, "ALL_FILTERS_MAX": (2, 4)},
+    "primitives.base.waiting_machine": {"WAITERS_MAX": FEW},
+    "primitives.coordination.latch_machine": {"KEYS_MAX": FEW},
+    "primitives.data.list_machine": {"LENGTH_MAX": FEW},
+    "primitives.maps.map_machine": {
         "CLEAR_KEYS_MAX": FEW,
         "EVENTS_MAX": FEW,
         "OWNED_MAX": FEW,
         "PAGE_BYTES_MAX": BYTES,
     },
-    "primitives.queue_machine": {"DEAD_MAX": FEW, "DELIVERED_MAX": FEW},
-    "primitives.topic_machine": {"CURSORS_MAX": FEW},
+    "primitives.messaging.queue_machine": {"DEAD_MAX": FEW, "DELIVERED_MAX": FEW},
+    "primitives.messaging.topic_machine": {"CURSORS_MAX": FEW},
 }
 """Beyond these a call may fail with LimitExceeded."""
 
@@ -88,7 +89,7 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
     with contextlib.ExitStack() as stack:
         for place, bounds in (item for table in tables for item in table.items()):
             for name, values in bounds.items():
-                random = Random(f"folkmoot {seed} {place}.{name}")  # a new line voids no seed
+                random = Random(f"folkmoot {seed} {_original_name(place)}.{name}")
                 low, is_lowered = random.choice(values), random.random() < 0.5
                 users = _users(place, name)
                 if is_lowered:
@@ -96,6 +97,15 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
                     for module in users:
                         stack.enter_context(mock.patch.object(module, name, low))
         yield drawn
+
+
+@functools.cache
+def _original_name(place: str) -> str:
+    """Return the name that seeds a module's draws, so that stored seeds survive a move."""
+    if place == "core.state.context":  # absorbed another module, but did not move
+        return place
+    old_paths = (old for old, new in NEW_PATHS.items() if new == f"folkmoot.{place}")
+    return next(old_paths, place).removeprefix("folkmoot.")
 
 
 @functools.cache

@@ -34,7 +34,7 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
     kind = machine.type_name
     proxies = "\n".join(
         path.read_text(encoding="utf-8")
-        for path in PRIMITIVES.glob("*.py")
+        for path in PRIMITIVES.rglob("*.py")
         if not path.name.endswith("_machine.py")
     )
     scripts = re.sub("#.*", "", text_of(ROOT / "tests" / "scripts" / kind, "*.txt"))
@@ -54,7 +54,7 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
 def test_a_primitive_is_complete(machine: type[Machine]) -> None:
     kind = machine.type_name
     for path in (
-        f"folkmoot/primitives/{kind}.py",
+        f"folkmoot/primitives/{machine.__module__.split('.')[2]}/{kind}.py",
         f"docs/primitives/{kind}.md",
     ):
         assert (ROOT / path).exists(), f"the primitive {kind!r} has no {path}"

@@ -20,7 +20,11 @@ import folkmoot.integrations
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
 MODULES = ("folkmoot", "folkmoot.sync", "folkmoot.kit", "folkmoot.testing", "folkmoot.admin")
-PRIMITIVES = sorted(machine.type_name for machine in BUILTIN_MACHINES)
+PRIMITIVES = {
+    machine.type_name: machine.__module__.removesuffix("_machine")
+    for machine in sorted(BUILTIN_MACHINES, key=lambda machine: machine.type_name)
+}
+"""The proxy module of each type."""
 TITLES = {
     "cluster": "Cluster and transactions",
     "shared": "Grants, watches and options",
@@ -34,9 +38,9 @@ TITLES = {
     "integrations": "Integrations",
 }
 PAGE_OF_MODULE = {
-    "primitives.locks": "lock",
-    "primitives.map_types": "map",
-    **{f"primitives.{name}": name for name in PRIMITIVES},
+    "primitives.locking.locks": "lock",
+    "primitives.maps.map_types": "map",
+    **{module.removeprefix("folkmoot."): name for name, module in PRIMITIVES.items()},
     "primitives": "shared",
     "core.config": "settings",
     "core.state": "machines",
@@ -51,17 +55,17 @@ UNEXPORTED = {
     "core.client.observers": "StateChanges",
     "core.client.resource": "Call Fence",
     "core.types": "Duration",
-    "explanation": "Happening LostSession Report",
+    "api.explanation": "Happening LostSession Report",
     "history.reading": "read History",
     "history.checking": "check Report Finding Tally",
     "history.picture": "picture",
-    "primitives._held": "HeldDescription Party",
-    "primitives._waiting": "Waits",
-    "primitives.group": "Membership",
-    "primitives.locks": "Locks Grants",
-    "primitives.map_types": "MapDescription MapSnapshot",
-    "primitives.registry": "Registration",
-    "primitives.topic": "Messages Consumer",
+    "primitives.base.grant_proxy": "HeldDescription Party",
+    "primitives.base.waiting": "Waits",
+    "primitives.coordination.group": "Membership",
+    "primitives.locking.locks": "Locks Grants",
+    "primitives.maps.map_types": "MapDescription MapSnapshot",
+    "primitives.coordination.registry": "Registration",
+    "primitives.messaging.topic": "Messages Consumer",
 }
 """Names that users need but that are in no `__all__`, besides the primitives' record types."""
 SHARED_WITH_KIT = {"Guarded", "ReadOptions", "Watch", "WriteOptions"}
@@ -145,7 +149,7 @@ def entries() -> list[Entry]:
     names = [(module, name) for module in MODULES for name in import_module(module).__all__]
     for module, listed in UNEXPORTED.items():
         names += [(f"folkmoot.{module}", name) for name in listed.split()]
-    for module in (f"folkmoot.primitives.{name}" for name in PRIMITIVES):
+    for module in PRIMITIVES.values():
         names += [
             (module, name)
             for name, value in vars(import_module(module)).items()

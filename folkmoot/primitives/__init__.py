@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+from folkmoot._old_paths import moved_submodule
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
@@ -63,6 +66,10 @@ belongs to it.
 def proxy_name(type_name: str) -> str:
     """Return the name of the class of a type's proxies: ReadWriteLock for "read_write_lock"."""
     return "".join(part.capitalize() for part in type_name.split("_"))
+
+
+def __getattr__(name: str) -> Any:
+    return moved_submodule(__name__, name)
 
 
 __all__ = ["BUILTIN_MACHINES"]

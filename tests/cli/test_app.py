@@ -353,7 +353,7 @@ def test_errors_are_printed_in_one_place() -> None:
     folder = Path(app.__file__).parent
     printing = {
         path.name
-        for path in folder.glob("*.py")
+        for path in folder.rglob("*.py")
         if re.search(r"\berr=True|print\(.*file=sys\.stderr|sys\.stderr\.write", path.read_text())
     }
     assert printing == {"report.py", "options.py", "server.py"}, "a server logs there"

@@ -168,7 +168,7 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
     """The next release knows a higher level: it is in force once all servers have it."""
     later = tmp_path / "later"
     shutil.copytree(ROOT / "folkmoot", later / "folkmoot")
-    levels = later / "folkmoot" / "core" / "levels.py"
+    levels = later / "folkmoot" / "core" / "protocol" / "levels.py"
     text, count = re.subn(
         r"^PROGRAM_LEVEL = \d+$", "PROGRAM_LEVEL = 99", levels.read_text(), flags=re.M
     )

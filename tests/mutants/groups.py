@@ -30,7 +30,10 @@ class Group:
 
 
 def _files(prefix: str, patterns: str) -> list[Path]:
-    return sorted(path for one in patterns.split() for path in ROOT.glob(f"{prefix}{one}.py"))
+    found = {one: [*ROOT.glob(f"{prefix}{one}.py")] for one in patterns.split()}
+    stale = [prefix + one for one, paths in found.items() if not paths]
+    assert not stale, f"no file matches {stale}"
+    return sorted(path for paths in found.values() for path in paths)
 
 
 _GROUPS = (

@@ -713,7 +713,7 @@ def test_a_listing_waits_for_a_resync_that_the_servers_owe(
     monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     """Reproduces listings with half of a transaction, whose events were left out."""
-    for machine in ("map_machine", "tree_machine"):
+    for machine in ("maps.map_machine", "data.tree_machine"):
         monkeypatch.setattr(f"folkmoot.primitives.{machine}.PAGE_KEYS_MAX", 1)
 
     async def program(a: folkmoot.Cluster, b: folkmoot.Cluster) -> None:

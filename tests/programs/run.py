@@ -62,7 +62,7 @@ def run(seed: int, plan: Plan) -> World:
 
     portions = dict(PORTIONS) if plan.low_bounds else {}
     if "nested_locks" in plan.steps:  # their deadlocks are found only within WALKED_MAX waiters
-        portions.pop("primitives._grant_queue", None)
+        portions.pop("primitives.base.grant_queue", None)
     tables = portions, LIMITS if plan.low_limits else {}
     with lowered(seed, *tables) as bounds, refusing(lambda frame: _is_refused(world, frame)):
         return simulate(main, seed=seed)

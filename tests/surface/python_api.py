@@ -13,11 +13,15 @@ import warnings
 from functools import cache
 from importlib import import_module
 
+from folkmoot.primitives import BUILTIN_MACHINES
+
 EXPORTING = "folkmoot", "folkmoot.sync", "folkmoot.kit", "folkmoot.testing", "folkmoot.admin"
 CONSTRUCTED = {"AdminApp", "Machine", "MachineHarness", "Node", "Simulation"}
 """Classes that users construct, besides errors, records and integrations."""
 INTERNAL = {"MapListing", "MapSource", "Range", "ToldLimits"}
 """Classes in public modules that no public function takes or returns."""
+PUBLIC_HELPERS = ("folkmoot.primitives.values.json_form", "folkmoot.primitives.watching.callbacks")
+"""Public modules in the otherwise internal helper packages of `primitives`."""
 PROTOCOLS = {
     f"__{name}__"
     for name in ("enter", "aenter", "iter", "aiter", "next", "anext", "call", "getitem", "len")
@@ -86,7 +90,9 @@ def _modules():
         yield module, module.__all__
     for module in _children("folkmoot.integrations"):
         yield module, _defined(module, callable)
-    proxies = [m for m in _children("folkmoot.primitives") if not m.__name__.endswith("_machine")]
+    families = sorted({machine.__module__.rpartition(".")[0] for machine in BUILTIN_MACHINES})
+    proxies = [m for one in families for m in _children(one) if not m.__name__.endswith("_machine")]
+    proxies += map(import_module, PUBLIC_HELPERS)
     for module in (*proxies, *map(import_module, ("folkmoot.core.errors", "folkmoot.core.config"))):
         yield module, _defined(module, inspect.isclass)
     plugin = import_module("folkmoot.testing.plugin")

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 import folkmoot
-from folkmoot.core.levels import PROGRAM
+from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.raft import Configuration
-from folkmoot.core.replica.machine_versions import MemberTypes
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import check_machine

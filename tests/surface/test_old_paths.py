@@ -31,6 +31,15 @@ def test_each_form_of_import_works():
     assert pkgutil.resolve_name("folkmoot.primitives.election.Term") is folkmoot.Term
 
 
+def test_attribute_access_needs_no_import(monkeypatch):
+    primitives = import_module("folkmoot.primitives")
+    monkeypatch.delitem(vars(folkmoot), "cluster", raising=False)
+    monkeypatch.delitem(vars(primitives), "lock", raising=False)
+    assert folkmoot.cluster.Cluster is folkmoot.Cluster
+    assert primitives.lock.Lock is folkmoot.Lock
+    assert not hasattr(primitives, "nothing")
+
+
 def test_an_unknown_module_is_still_an_error():
     with pytest.raises(ModuleNotFoundError):
         import_module("folkmoot.primitives.nothing")

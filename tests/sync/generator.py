@@ -30,7 +30,7 @@ TARGET = ROOT / "folkmoot" / "sync" / "generated.py"
 
 CLASSES = {
     **{
-        proxy_name(machine.type_name): f"folkmoot.primitives.{machine.type_name}"
+        proxy_name(machine.type_name): machine.__module__.removesuffix("_machine")
         for machine in BUILTIN_MACHINES
     },
     "Cluster": "folkmoot.api.cluster",

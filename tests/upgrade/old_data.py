@@ -37,7 +37,7 @@ HOUR_S = 3600
 IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
 IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
-HAS_BACKUPS = (Path(folkmoot.__file__).parent / "cli" / "snapshot.py").exists()
+HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
 
 class Tally(folkmoot.Machine):

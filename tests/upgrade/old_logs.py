@@ -17,8 +17,8 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.batch import Batch, decode_batch
 from folkmoot.core.config import LimitsConfig, replicated_limits, with_replicated_limits
+from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES

@@ -11,7 +11,7 @@ Pure: no I/O, no clock, no randomness.
 
     INFO       what a member says of itself has changed (core/replica/membership/handshake.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
-    DIGESTS    of some resources at an entry, to compare (core/replica/maintenance/state_comparison.py)
+    DIGESTS    of some resources at an entry, to compare (maintenance/state_comparison.py)
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.

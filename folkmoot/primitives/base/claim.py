@@ -1,8 +1,8 @@
 """A claim in the client: a request for a lock, permits, a leadership, a job or a cursor.
 
 `Claim` applies the table in `core/session/claim_states.py`. Only the event loop changes its state.
-Other threads read `status`, which is replaced as a whole. `_acquire.py` waits for the grant,
-`_guarded_grant.py` is what users hold, and `_grant_queue.py` is the replicated half.
+Other threads read `status`, which is replaced as a whole. `acquire.py` waits for the grant,
+`guarded_grant.py` is what users hold, and `grant_queue.py` is the replicated half.
 """
 
 from __future__ import annotations

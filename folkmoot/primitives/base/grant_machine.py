@@ -1,6 +1,6 @@
 """Base of each machine of which sessions hold a part until they give it back: a lock, permits.
 
-Pure: no I/O, no clock, no randomness. `_held.py` is the base of the proxies.
+Pure: no I/O, no clock, no randomness. `grant_proxy.py` is the base of the proxies.
 
 A claim ends by release, by withdrawal, by an operator's force, or with its session. In that same
 entry the next in the queue are granted what is free then, so a hand-off is one entry. (Of a session
@@ -9,7 +9,7 @@ with thousands of resources open, the machine hears some batches later.) Tokens 
     commands   release(token)     withdraw(request)     extend(token, ttl_ms)     (un)subscribe
                folkmoot_add_ttl(token, ttl_ms)
                A subclass adds what claims a part, and what takes it from its holder.
-    events     to a claim's owner: see `_grant_queue.py`; to subscribers:
+    events     to a claim's owner: see `grant_queue.py`; to subscribers:
                granted [PARTY, ...]
                freed [[token, ...], cause]  "released", "expired" (with the session), "evicted",
                                             or "handed over" (to another session)

@@ -2,9 +2,9 @@
 
 GUARDED CODE. The body of `async with` is cancelled before the cluster can grant its part to another
 session; then LockLost, or what the primitive has for it, is raised. So it either held throughout or
-raises (see `_guarded_grant.py`).
+raises (see `guarded_grant.py`).
 
-The machine behind it is in `_held_machine.py`.
+The machine behind it is in `grant_machine.py`.
 """
 
 from __future__ import annotations

@@ -62,6 +62,7 @@ class Tokens:
         self.held: dict[int, Claim] = {}
 
     def draw(self, index: int) -> int:
+        """Issue the next token: the entry index, or the last token plus one if that is higher."""
         self.last = max(index, self.last + 1)
         return self.last
 
@@ -91,6 +92,7 @@ class Claim:
 
     @property
     def size_bytes(self) -> int:
+        """The size that counts against the limit on waiting claims."""
         return CLAIM_BYTES + len(self.value)
 
 
@@ -168,6 +170,7 @@ class GrantQueue:
         return len(self._queue)
 
     def find(self, session: int, request: int) -> Claim | None:
+        """Return the claim of a session's request, if it exists."""
         return self._claims.get(session, {}).get(request)
 
     def of_session(self, session: int) -> list[Claim]:
@@ -462,10 +465,12 @@ class GrantQueue:
         context.note("gave up", session, waited_ms=context.time - claim.since)
 
     def snapshot(self) -> list[Any]:
+        """Return the queue as plain data."""
         promoted = sorted((self._promoted or {}).items())
         return [self.size, self.last_order, self.tokens.last, list(map(_fields, self)), promoted]
 
     def restore(self, data: list[Any]) -> None:
+        """Load the result of `snapshot`, from this release or an earlier one."""
         if len(data) == 3:
             data = _from_first_release(*data)
         self.size, self.last_order, self.tokens.last, claims, promoted = data

@@ -1,4 +1,4 @@
-"""The requests behind every `configure()` and `settings()`. See `_settings_machine.py`."""
+"""The requests behind every `configure()` and `settings()`. See `settings_machine.py`."""
 
 from __future__ import annotations
 

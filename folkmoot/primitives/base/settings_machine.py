@@ -1,4 +1,4 @@
-"""Settings that can change after a resource is created. `_settings.py` is the client side.
+"""Settings that can change after a resource is created. `settings.py` is the client side.
 
 Pure: no I/O, no clock, no randomness.
 

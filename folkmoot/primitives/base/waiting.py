@@ -1,6 +1,6 @@
 """Base of each proxy with operations that wait until something is true on the servers.
 
-The machine behind it is in `_waiting_machine.py`.
+The machine behind it is in `waiting_machine.py`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Base of each machine with commands that are answered later, once something has become true.
 
-Pure: no I/O, no clock, no randomness. `_waiting.py` is the base of the proxies.
+Pure: no I/O, no clock, no randomness. `waiting.py` is the base of the proxies.
 
 A REQUEST is a number that the client chose, so that it can withdraw before it has an answer. The
 command returns (answer, revision) at once, or None; then this event follows, unless the request is

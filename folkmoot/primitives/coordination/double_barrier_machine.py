@@ -7,7 +7,7 @@ Pure: no I/O, no clock, no randomness. `double_barrier.py` is the other half.
                abandon(request): withdraw, or leave where that party is inside
     queries    describe()
     events     changed [how many wait to enter, how many are inside]    to subscribers
-               done, as `_waiting_machine.py` has it, to who waited
+               done, as `base/waiting_machine.py` has it, to who waited
 """
 
 from __future__ import annotations

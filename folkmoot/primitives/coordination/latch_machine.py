@@ -8,7 +8,7 @@ first command says that has one. It may come last.
     commands   count_down(n, key, total) -> the rest, or nil while the total is not known
                wait(request, total) -> [0, revision], or nil     reset(total)
     queries    describe()
-    events     changed REST              to subscribers; who waited: see `_waiting_machine.py`
+    events     changed REST              to subscribers; who waited: see `base/waiting_machine.py`
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ and says what a user may rely on.
                withdraw(request)     (un)subscribe
     queries    get()   describe()
     events     changed [value, old value]     to each subscriber, also for its own changes
-               done, as `_waiting_machine.py` has it, to who waited; its answer is the value
+               done, as `base/waiting_machine.py` has it, to who waited; its answer is the value
 """
 
 from __future__ import annotations

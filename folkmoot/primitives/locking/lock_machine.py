@@ -1,4 +1,4 @@
-"""The lock's replicated half: the whole is held by one session at a time (see `_held_machine.py`).
+"""The lock's replicated half: the whole is held by one session at a time (see `base/grant_machine.py`).
 
 Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `lock.py` is the other half, and
 says what a user may rely on.

@@ -1,4 +1,4 @@
-"""The semaphore's replicated half: a part is a number of permits (see `_held_machine.py`).
+"""The semaphore's replicated half: a part is a number of permits (see `base/grant_machine.py`).
 
 Pure: no I/O, no clock, no randomness. `semaphore.py` is the other half.
 

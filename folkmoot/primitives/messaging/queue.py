@@ -6,7 +6,7 @@ comes again. So work is done at least once, and never forgotten. Of items with t
 next comes when the one before is done, in the order in which they were put.
 
 GUARDED CODE. The body under a task is cancelled before another worker can have the item, as under a
-lock (see `_guarded_grant.py`).
+lock (see `base/guarded_grant.py`).
 
 The machine behind it is in `queue_machine.py`.
 """

@@ -16,7 +16,7 @@ with the same key, only the oldest is ready.
     queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
                dead(after, limit) -> [[id, value, attempts, reason], ...]
                delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
-    events     to who waited, as `_grant_queue.py` has it: grant [request, token, DELIVERY]
+    events     to who waited, as `base/grant_queue.py` has it: grant [request, token, DELIVERY]
                DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
                then asked for by value(token): many of them at once would end the session
 

@@ -1,7 +1,7 @@
 """The fields of attrs classes and dataclasses: which of them are stored, and which are compared.
 
 Pure: no I/O, no clock, no randomness; only `resolve_names` changes the classes that it is given.
-For `_typed_values.py`, and imported only with it.
+For `typed_values.py`, and imported only with it.
 
 A LATE field is one that `__init__` does not take (`init=False`), which cattrs leaves out. It is
 stored like any other, and set when the object has been made. Data may lack it. It is left to the

@@ -24,8 +24,8 @@ would be lost, or members would differ.
 - A bound on arguments alone belongs into the signature (Count, Size, Between): there it may change.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
 - Only reads or speed depend on it: add its name to NO_ENTRIES, and delete its line.
-- A level of core/protocol/levels.py has risen, or nobody has such entries: delete the line by hand, and run
-  .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
+- A level of core/protocol/levels.py has risen, or nobody has such entries: delete the line by
+  hand, and run .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
 """
 APART = {
     *(

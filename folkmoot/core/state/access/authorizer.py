@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness. It sees decoded operations one by one, so those of a
 transaction are no special case. It is asked
 
-    when a command is proposed    core/replica/serving/access_control.py   what is denied stays out of the log
+    when a command is proposed    serving/access_control.py    what is denied stays out of the log
     when it is applied            core/state/commands.py       by the rules as of that very entry
     when a read is answered       core/state/multiplexer.py
 
