@@ -1,17 +1,9 @@
-"""The architecture's two rules about imports, read from the sources with `ast`.
+"""Purity rules, checked on the sources with `ast`. `.importlinter` has the layer rules.
 
-ROOMS: each folder of the package is a room, and ROOMS says which others it may import from. The
-GROUND is what lies in `folkmoot/core/` itself: what several rooms say to one another. Four of its
-modules hold words that every room needs, so anybody may import them (transport too), and they
-import nothing of the package except one another. `folkmoot.core` itself, which Python runs before
-any of them, must be as light. What lies in `folkmoot/` itself, and the command line, may import
-everything.
-
-PURITY: what is replicated or simulated reaches no clock, randomness, I/O, logging, thread or event
-loop, and imports nothing of the package that does. PURE_ROOMS are held to this, and any other
-module of whose docstring a line begins with "Pure:". Those that must be pure cannot leave it out:
-the replicated machines, and all that a pure module imports. The proxies in `primitives` may use
-anyio and the client; clocks, randomness and I/O they may not.
+Pure code uses no clock, randomness, I/O, logging, thread or event loop, and imports only pure
+modules and the FOUNDATION. A module is checked if a line of its docstring starts with "Pure:".
+State machines and the modules in PURE_PACKAGES must have that line. Proxies in `primitives` may use
+anyio and the client, but no clock, randomness or I/O.
 """
 
 import ast
@@ -23,30 +15,11 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-GROUND = "folkmoot.core"
-ROOMS = {
-    "folkmoot.transport": "",
-    GROUND: "transport",
-    "folkmoot.core.budget": "core",
-    "folkmoot.core.raft": "core transport",
-    "folkmoot.core.storage": "core transport core.budget",
-    "folkmoot.core.state": "core transport",
-    "folkmoot.core.session": "core transport",
-    "folkmoot.core.snapshot": "core transport core.budget core.raft core.state",
-    "folkmoot.core.replica": "core transport core.budget core.raft core.state core.snapshot",
-    "folkmoot.core.client": "core transport core.session",
-    "folkmoot.core.server": (
-        "core transport core.raft core.state core.snapshot core.replica core.storage core.budget"
-    ),
-    "folkmoot.views": "core.budget",
-    "folkmoot.primitives": "core transport core.session core.client core.state",
-}
-"""Which rooms each may import from, beside itself and the words."""
-PURE_ROOMS = tuple(
-    f"folkmoot.core.{room}"
-    for room in ("budget", "raft", "state", "session", "snapshot", "replica")
+PURE_PACKAGES = tuple(
+    f"folkmoot.core.{name}"
+    for name in ("budget", "raft", "state", "session", "snapshot", "replica")
 )
-WORDS = (
+FOUNDATION = (
     "folkmoot.core.config",
     "folkmoot.core.errors",
     "folkmoot.core.diagnostics.loggers",
@@ -91,15 +64,6 @@ def within(module: str, parents: tuple[str, ...]) -> bool:
     return any(module == parent or module.startswith(parent + ".") for parent in parents)
 
 
-def is_word(module: str) -> bool:
-    return module == GROUND or within(module, WORDS)
-
-
-def room_of(module: str) -> str | None:
-    """The innermost room that a module lies in, or one to which an imported name belongs."""
-    return max((room for room in ROOMS if within(module, (room,))), key=len, default=None)
-
-
 def imports(tree: ast.Module) -> Iterator[tuple[int, str]]:
     """Yield (line, dotted name) of all imports, also those in functions and under TYPE_CHECKING."""
     for node in ast.walk(tree):
@@ -110,23 +74,10 @@ def imports(tree: ast.Module) -> Iterator[tuple[int, str]]:
             yield from ((node.lineno, f"{base}.{alias.name}") for alias in node.names)
 
 
-def layer_faults(module: str, tree: ast.Module) -> Iterator[str]:
-    room = room_of(module)
-    allowed = {f"folkmoot.{name}" for name in ROOMS[room].split()} | {room} if room else set()
-    for line, name in imports(tree):
-        if name.startswith("."):
-            yield f"{module}:{line} imports {name}: write the full name"
-        elif within(name, ("folkmoot",)) and not within(name, WORDS):
-            if is_word(module):
-                yield f"{module}:{line} is a word of all rooms, and imports {name}"
-            elif room and room_of(name) not in allowed:
-                yield f"{module}:{line} imports {name}, which {room} may not: see ROOMS"
-
-
 def purity_faults(module: str, tree: ast.Module) -> Iterator[str]:
     pure = module in PURE or says_pure(tree)
     if not pure:
-        if (within(module, PURE_ROOMS) and module not in PURE_ROOMS) or has_machine(tree):
+        if (within(module, PURE_PACKAGES) and module not in PURE_PACKAGES) or has_machine(tree):
             yield f'{module} must be pure, and its docstring has no line that begins with "Pure:"'
         if not within(module, ("folkmoot.primitives",)):
             return
@@ -134,7 +85,7 @@ def purity_faults(module: str, tree: ast.Module) -> Iterator[str]:
     for line, name in imports(tree):
         if name.split(".")[0] in forbidden and name not in HARMLESS:
             yield f"{module}:{line} is pure and imports {name}"
-        if pure and within(name, ("folkmoot",)) and not (is_pure(name) or within(name, WORDS)):
+        if pure and within(name, ("folkmoot",)) and not (is_pure(name) or within(name, FOUNDATION)):
             yield f"{module}:{line} is pure and imports {name}, which does not say that it is"
     for node in ast.walk(tree):
         match node:
@@ -164,38 +115,23 @@ def clock_faults(module: str, tree: ast.Module) -> Iterator[str]:
 def faults(module: str, source: str) -> list[str]:
     tree = ast.parse(source)
     return [
-        *layer_faults(module, tree),
         *purity_faults(module, tree),
         *clock_faults(module, tree),
     ]
 
 
-def test_imports_run_one_way_and_pure_modules_are_pure() -> None:
+def test_pure_modules_are_pure() -> None:
     assert [fault for module, text in SOURCES.items() for fault in faults(module, text)] == []
 
 
 def test_no_named_module_is_missing() -> None:
     """Or a module could leave the rules by being renamed, and nobody would notice."""
-    assert {*ROOMS, *PURE_ROOMS, *WORDS} - SOURCES.keys() == set()
+    assert {*PURE_PACKAGES, *FOUNDATION} - SOURCES.keys() == set()
 
 
 @pytest.mark.parametrize(
     ("module", "source"),
     [
-        ("folkmoot.transport.tcp", "import folkmoot.core.server.server"),
-        ("folkmoot.transport.tcp", "from folkmoot.core import server"),
-        ("folkmoot.core.client.client", "from folkmoot.primitives.locking.lock import Lock"),
-        ("folkmoot.core.client.client", "def late():\n    from folkmoot import primitives"),
-        ("folkmoot.core.client.client", "from folkmoot import open"),
-        ("folkmoot.core.client.client", "import folkmoot"),
-        ("folkmoot.core.client.client", "from . import server"),
-        ("folkmoot.primitives.maps.map", "from folkmoot.cli import main"),
-        ("folkmoot.core.errors", "from folkmoot.core.protocol.batch import Batch"),
-        ("folkmoot.core", "from folkmoot.core.client.client import Client"),
-        ("folkmoot.core.client.client", "import folkmoot.core.state.sessions"),
-        ("folkmoot.core.state.commands", "from folkmoot.core.replica.replica import Replica"),
-        ("folkmoot.core.state.commands", "from folkmoot.core.replica import replica"),
-        ("folkmoot.core.protocol.batch", "from folkmoot.core.raft import Raft"),
         ("folkmoot.core.raft.node", "import time"),
         ("folkmoot.core.raft.node", "from os import path"),
         ("folkmoot.core.raft.node", "import random"),

@@ -1,0 +1,27 @@
+"""A contract type for import-linter, used in `.importlinter`."""
+
+from graphlib import CycleError, TopologicalSorter
+
+from importlinter import Contract, ContractCheck, fields, output
+
+
+class AcyclicModules(Contract):
+    """Forbids cycles between modules.
+
+    The built-in `acyclic_siblings` treats a subpackage as one node. It would reject `api` and
+    `settings`, for example, which use different modules of each other.
+    """
+
+    package = fields.StringField()
+
+    def check(self, graph, verbose, **_):
+        modules = sorted({self.package, *graph.find_descendants(self.package)})
+        imports = {module: graph.find_modules_directly_imported_by(module) for module in modules}
+        try:
+            TopologicalSorter(imports).prepare()
+        except CycleError as error:
+            return ContractCheck(kept=False, metadata={"cycle": error.args[1][::-1]})
+        return ContractCheck(kept=True)
+
+    def render_broken_contract(self, check):
+        output.print_error(" -> ".join(check.metadata["cycle"]))

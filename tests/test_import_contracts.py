@@ -1,0 +1,53 @@
+"""Each contract in `.importlinter` rejects a planted import."""
+
+import configparser
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parent.parent
+PLANTED = {
+    "cycles": ("folkmoot/core/raft/log.py", "folkmoot.core.raft.node"),
+    "top": ("folkmoot/core/client/client.py", "folkmoot"),
+    "core": ("folkmoot/core/state/commands.py", "folkmoot.core.raft.log"),
+    "transport": ("folkmoot/transport/tcp.py", "folkmoot.core.util.parsing"),
+    "replica": ("folkmoot/core/replica/serving/output.py", "folkmoot.core.replica.admin.status"),
+    "primitives": ("folkmoot/primitives/base/proxy.py", "folkmoot.primitives.locking.lock"),
+    "cli": ("folkmoot/cli/common/output.py", "folkmoot.cli.local.up"),
+    "clients": ("folkmoot/primitives/maps/map.py", "folkmoot.core.raft.log"),
+    "client-state": ("folkmoot/core/client/client.py", "folkmoot.core.state.sessions"),
+    "server": ("folkmoot/core/server/server.py", "folkmoot.core.session.retry"),
+    "storage": ("folkmoot/core/storage/files.py", "folkmoot.core.raft.log"),
+    "budget": ("folkmoot/core/budget/disk.py", "folkmoot.transport.codec"),
+    "views": ("folkmoot/views/units.py", "folkmoot.core.protocol.batch"),
+    "core-init": ("folkmoot/core/__init__.py", "folkmoot.core.client.client"),
+    "tests": ("benchmarks/report.py", "tests.low_bounds"),
+}
+CONFIG = configparser.ConfigParser()
+CONFIG.read(ROOT / ".importlinter")
+CONTRACTS = [name.rpartition(":")[2] for name in CONFIG.sections() if ":contract:" in name]
+
+
+@pytest.fixture(scope="module")
+def tree(tmp_path_factory):
+    copy = tmp_path_factory.mktemp("tree")
+    for name in ("folkmoot", "benchmarks", "tests"):
+        shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copy(ROOT / ".importlinter", copy)
+    return copy
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("contract", CONTRACTS)
+def test_a_planted_import_breaks_the_contract(tree, contract):
+    path, module = PLANTED[contract]
+    with (tree / path).open("a") as file:
+        file.write(f"def late():\n    if TYPE_CHECKING:\n        import {module}\n")
+    command = [Path(sys.executable).with_name("lint-imports"), "--no-cache", "--contract", contract]
+    done = subprocess.run(command, cwd=tree, capture_output=True, text=True)
+    shutil.copy(ROOT / path, tree / path)
+    assert "0 kept, 1 broken" in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 1
