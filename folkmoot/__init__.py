@@ -2,6 +2,8 @@
 
 Each name is imported when it is first used: a client needs no server, and the command line, which
 lives in this package, starts without either.
+
+Start with `open`, which returns a `Cluster`. docs/architecture.md describes the packages.
 """
 
 from importlib import import_module

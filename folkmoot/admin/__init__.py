@@ -1,11 +1,13 @@
-"""The admin port of a server: the page, metrics, health and status over HTTP.
+"""A server's HTTP port: the web console, metrics, health and status.
 
-http.py       the listener: TLS and HTTP/1.1, for any ASGI application
-app.py        the paths, as an ASGI application that can be mounted elsewhere, too
-questions.py  asks the server what a request wants to know, as a client would
-metrics.py    from its answer to Prometheus' format
-page.html     the page; `page_data.py` has what it shows, `actions.py` what it can do
-data.html     the data browser, with `data_*.py`; loaded on first use if `admin.browse_data` is set
+`AdminApp` is an ASGI application that can also be mounted elsewhere. `HttpServer` serves it.
+
+    questions.py  queries the server, as a client would
+    metrics.py    converts the answers to the Prometheus format
+    page.html     the console; `page_data.py` has its data and `actions.py` its actions
+    data.html     the data browser, with `data_*.py`; loaded only if `admin.browse_data` is set
+
+May import `api`, `views`, `primitives`, `core` and `transport`.
 """
 
 from folkmoot.admin.app import AdminApp

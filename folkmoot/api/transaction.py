@@ -21,7 +21,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
 
-from folkmoot.core.client.command_collector import Together
+from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -222,7 +222,7 @@ class Transaction:
         """Send the operations once. Return their commands and the position of a rejected one."""
         begun: _Begun = []
         try:
-            with Together(self._client, _Later) as together, comparisons:
+            with CommandCollector(self._client, _Later) as together, comparisons:
                 for outcome, operation, args, options in self._steps:
                     comparisons.position = len(begun)
                     rest = operation(*args, **options)

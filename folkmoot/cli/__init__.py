@@ -1,6 +1,9 @@
-"""The command line: `folkmoot`, short `moot`.
+"""The command line: `folkmoot`, or `moot` for short.
 
-Only this function is imported to start: everything else, click included, loads where it is used.
+`app.py` lists the commands, which live in the subpackages. To keep startup fast, this module loads
+nothing until `main` runs, and each command is imported on first use.
+
+May import any package except `testing` and `integrations`.
 """
 
 import signal

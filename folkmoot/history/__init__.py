@@ -1,11 +1,13 @@
-"""Histories: record what clients were told, and check that one correct server could have said it.
+"""Records clients' calls, and checks that the results are linearizable.
 
-    recorder.py   a client appends its calls and their answers to a file
-    reading.py    files -> the calls of each resource
-    models/       calls -> operations on a small sequential model of the primitive
-    search.py     looks for an order of those operations that the model allows
-    checking.py   all of that together -> a report
-    picture.py    draws the place where no order is possible
+    recorder.py   appends a client's calls and results to a file
+    reading.py    loads the files into a `History`
+    models/       converts calls to operations on a sequential model
+    search.py     searches for an order of operations that the model allows
+    checking.py   runs these steps and returns a `Report`
+    picture.py    draws a violation
 
 docs/testing.md has the file format, and what each model checks.
+
+May import `core` and `transport`, but not the primitives that it checks.
 """

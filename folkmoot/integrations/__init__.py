@@ -1,1 +1,7 @@
-"""Framework integrations. Each module requires the package that it is named after."""
+"""Adapters for frameworks, databases and other external systems.
+
+Their libraries are optional, so this file imports no adapter. The rest of Folkmoot imports only
+`opentelemetry.py`, on demand.
+
+May import any package except `cli` and `testing`.
+"""

@@ -1,4 +1,13 @@
-"""The resources: commands and queries, a replicated machine, events, and a proxy for each."""
+"""The built-in primitives, grouped by family.
+
+Each has a state machine in `NAME_machine.py`, which runs on every server, and a proxy in `NAME.py`,
+which applications call. `BUILTIN_MACHINES` lists the machines. `base`, `values` and `watching` hold
+what the families share.
+
+Machines are pure. Proxies may use anyio and the client, but do no I/O of their own.
+
+May import `core.client`, `core.session`, `core.state`, the core's helper packages and `transport`.
+"""
 
 from __future__ import annotations
 

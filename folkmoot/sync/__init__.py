@@ -1,10 +1,12 @@
-"""Folkmoot for threads: the same names, types and errors, and nothing to await.
+"""The blocking API, with the same names, result types and errors as `folkmoot`.
 
     with folkmoot.sync.open() as cluster:
         with cluster.lock("nightly").hold(timeout=5) as held: ...
 
-Errors, and the data that is returned, are those of `folkmoot`. All clusters live in one event loop,
-in a thread of its own: see `thread.py`.
+Each class wraps its async counterpart. All clusters share one background event loop (`thread.py`).
+Do not edit `generated.py`: it is generated from the async API.
+
+May import `api` and the layers below it.
 """
 
 from __future__ import annotations

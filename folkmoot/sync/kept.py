@@ -9,15 +9,14 @@ from typing import Any, Generic, Self, TypeVar, Unpack
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.coordination import _ephemeral_entry as _kept
-from folkmoot.primitives.coordination import group, registry
+from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
 from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync
 from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.statement import watched
 from folkmoot.sync.thread import this_process
 
-K = TypeVar("K", bound=_kept.Kept[Any])
+K = TypeVar("K", bound=_ephemeral_entry.EphemeralEntry[Any])
 V = TypeVar("V")
 
 

@@ -1,5 +1,10 @@
-"""Clusters for the tests of applications; `plugin.py` has them as fixtures of pytest. And a harness
-for the tests of machines.
+"""Test tools for applications.
+
+`Servers` runs real server processes, `Simulation` runs a cluster in virtual time with faults, and
+`MachineHarness` runs one state machine. `plugin.py` provides the pytest fixtures. pytest loads it
+in every run, so this package imports its modules on first use.
+
+May import any package; none imports this one.
 """
 
 from __future__ import annotations

@@ -1,1 +1,7 @@
-"""What servers answer, put together for people: the command line and the page say the same."""
+"""Reports that the command line and the web console share, so that both say the same.
+
+`ClusterView` combines the members' status, `problems.py` rates it, and `diagnosis.py` produces each
+`Finding` of `folkmoot doctor`. An unreachable member is part of the report, not an error.
+
+May import only `core.budget` and the core's foundation modules.
+"""

@@ -8,10 +8,10 @@ from folkmoot.core.errors import NotDone
 from folkmoot.core.state import transactions as together
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
-from folkmoot.core.state.transactions import Together
+from folkmoot.core.state.transactions import TransactionRunner
 from tests.planted.registry import plants
 
-circle, attempt = BlockedTasks.circle, Together._try_all
+circle, attempt = BlockedTasks.circle, TransactionRunner._try_all
 
 
 @plants(BlockedTasks, "circle")
@@ -34,8 +34,8 @@ def choices_forgotten(*_: Any) -> None:
     """Of several requests each is granted."""
 
 
-@plants(Together, "_try_all")
-def refusals_beside_others_passed_over(self: Together, *args: Any) -> Any:
+@plants(TransactionRunner, "_try_all")
+def refusals_beside_others_passed_over(self: TransactionRunner, *args: Any) -> Any:
     """The rest is done all the same."""
     found = attempt(self, *args)
     return found if found and isinstance(found[1], NotDone) else None

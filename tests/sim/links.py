@@ -152,7 +152,7 @@ class PeerLink:
         if stream is not self.stream and data is None:
             return  # its end; the next connection is being made already
         if data is None and target.is_up:
-            target.replica.peer_handshake.speakers.silent(self.source.node_id)
+            target.replica.peer_handshake.duplicates.disconnected(self.source.node_id)
         if target.is_up and target.life == self._target_life:
             if data is not None:
                 target.on_peer_bytes(self.source.node_id, data)

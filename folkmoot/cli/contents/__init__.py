@@ -1,0 +1,7 @@
+"""Commands that list, read, write, export and import resources.
+
+Each data primitive has an `Adapter` (`adapter_base.py`), so one set of commands serves all types.
+The commands work through a client, never on a data directory.
+
+Of the CLI subpackages, it may import only `common`.
+"""

@@ -19,5 +19,5 @@ Invariants:
 - Other programs share the disk, so no grant is permanent: each measurement replaces the last.
 - No other module does arithmetic on free space (tests/core/budget/test_single_owner.py).
 
-The package is pure. It may import only the shared modules of `folkmoot.core`.
+The package is pure. It may import only the core's helper packages and foundation modules.
 """

@@ -1,4 +1,4 @@
-"""Several commands that the cluster does all, or none: what `core/state/transactions.py` is asked."""
+"""Collects the commands of a transaction, which `core/state/transactions.py` applies."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from folkmoot.core.client.resource import ResourceHandle
 
 
-class Together:
-    """Collects what is sent in its body: `with Together(client) as together: resource.send(...)`.
+class CommandCollector:
+    """A context manager that sends the commands issued in its block as one transaction.
 
-    Nothing may be awaited in there. It leaves with the end of the body; each command has an answer
-    of its own, which is NotDone where another was refused.
+    The block must not await. The commands are sent when it ends. Each has its own result, which is
+    `NotDone` if another command was rejected.
     """
 
     __slots__ = ("_client", "_marker", "_waiter_type", "calls")
@@ -35,7 +35,7 @@ class Together:
         self._waiter_type = waiter_type
         self._marker: Call[int | None] | None = None
 
-    def __enter__(self) -> Together:
+    def __enter__(self) -> CommandCollector:
         self._client.collect(self._take, self._waiter_type)
         return self
 

@@ -1,10 +1,15 @@
-"""Consensus: one Raft log, as a state machine with effects as data.
+"""Raft consensus, as a state machine that returns its effects as data.
+
+Start with `Raft` in `node.py`. It takes messages, time and completed writes, and returns a `Ready`
+(`effects.py`) that says what to store, send and apply. `election.py`, `follower.py` and `leader.py`
+implement the roles.
+
+A follower's acknowledgement waits until its write is durable, and a batch commits only when it is
+durable on a majority. docs/internals/raft.md has the details.
 
 Pure: no I/O, no clock, no randomness of its own.
 
-Start with `node.py` (what drives what), then follow the question: `queries`, `election`,
-`follower`, `leader`, `replication`, `follower_progress`, `heartbeat_rounds`, `reads`, `transfer`,
-`quorum`, `membership`, `log`, `effects`, `messages`.
+May import the core's helper packages and `transport`.
 """
 
 from __future__ import annotations

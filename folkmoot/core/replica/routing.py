@@ -53,7 +53,7 @@ class Counts:
     sessions_lost: int = 0
     resyncs: int = 0
     access_denied: int = 0
-    """By the gatekeeper. Not what is denied when applied: all servers do that, and replay it."""
+    """By access control. Not what is denied when applied: all servers do that, and replay it."""
     longest_turn_s: float = 0.0
     busy_s: float = 0.0
     """Time spent in turns; told by the driver, which has a clock for it."""

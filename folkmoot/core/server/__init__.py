@@ -1,1 +1,7 @@
-"""The server's event loop, its disk threads and its links to members."""
+"""The server's I/O: event loop, listeners, peer links, disk threads and startup.
+
+`Server` feeds input to the pure `Replica` and carries out its effects through `DiskDriver` and
+`Peers`. One task owns all server state; connections, timers and threads queue input for it.
+
+May import `transport` and any core package except `client` and `session`.
+"""

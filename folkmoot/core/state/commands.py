@@ -57,7 +57,7 @@ from folkmoot.core.state.resource_directory import TOGETHER, Directory, deleted
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.transactions import BESIDE, Answers, Together
+from folkmoot.core.state.transactions import BESIDE, Answers, TransactionRunner
 
 _SMALL = frozenset({bool, type(None)})
 """Types of answers that nobody has to look at."""
@@ -86,7 +86,7 @@ class CommandRunner:
         self._directory = directory
         self._changes = changes
         self._limits = limits
-        self._together = Together(
+        self._together = TransactionRunner(
             self._context, directory, changes, self._reach, self._fail, self._miss
         )
 

@@ -1,26 +1,26 @@
-"""Several commands that are all done, or none of them.
+"""Applies several commands atomically.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/state/commands.py`.
+Pure: no I/O, no clock, no randomness. Called by `core/state/commands.py`.
 
-They are entries of their own, one behind the other, with a MARKER before them: the directory's
-`together(count)`. All are in one client's frame, so in one batch: no other entry or read comes
-between them. Each has its own answer.
+A transaction is a marker entry, the directory's `together(count)`, followed by one entry per
+command. They share a client frame and therefore a batch, so no other entry or read comes between
+them. Each command has its own result.
 
-Each is TRIED first, at the marker: called until it says that it is not refused (`Context.accept`),
-before which it changes nothing. Only then are they done. Where several go to one resource, they are
-done in order on a DRAFT of it first (`Machine.draft`), so each sees what those before it do; a
-machine that makes no draft takes one. Fences are judged by the state before the marker.
+At the marker, each command gets a trial run up to `Context.accept`, before which it changes
+nothing. The commands are applied only if all accept. Several commands for one resource first run in
+order on a draft (`Machine.draft`), so each sees the earlier ones; a machine without drafts allows
+one command. Fences are checked against the state before the marker.
 
-One that returns without having accepted has nothing to do: a condition did not hold, or a lock that
-it would not wait for is not free. That is a refusal, too. Then nothing is done: the one that was
-refused is answered with its error, the marker with its position, and all others with NotDone.
+Returning without accepting also rejects the transaction, as when a condition is false or a lock is
+busy. The rejected command then returns its error, the marker returns that command's position, and
+the others return `NotDone`.
 
-A MACHINE THAT FAILS while it is tried costs its resource. One that fails when it was accepted costs
-all resources that have done their part, as nobody can take that back. A server that applies the
-entries again, and is told of these faults, comes to the same.
+A machine fault during the trial fails that resource. A later fault also fails every resource that
+has applied its part, because there is no rollback. Replay with the recorded faults has the same
+outcome.
 
-THE USUAL commands take a short way (`_plain`). Servers may differ in which way they take, so both
-must come to the same.
+Common commands take a fast path (`_plain`). Servers may choose different paths, so both must have
+the same outcome.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
     return [*found.values()]
 
 
-class Together:
+class TransactionRunner:
     """Does several commands, or none."""
 
     def __init__(

@@ -1,9 +1,11 @@
-"""The durable log: segments, hard state and manifest, and a twin in memory.
+"""The data directory: log segments, term and vote, snapshots, backups and encryption.
 
-- files: the port to the disk, and a real directory; memory: the faulty twin
-- hard_state: term and vote, in two slots; manifest: which segments are live
-- segment: records, and how they lie in a file; recovery: reading all of that at a start
-- keyring, cipher: the keys, and how a file is encrypted with them
-- log_store: all of it as one object, with sealing and truncation; writer: its thread
-- writes: what it takes from consensus; fail_stop: nothing is tried twice
+`LogStore` combines the segments, hard state and manifest; `recovery.py` reads them at startup.
+`SnapshotStore` manages snapshot files, and `StorageWriter` groups pending writes into one sync.
+`Files` is the interface to the disk; `memory.py` implements it with injectable faults.
+
+A failed log write is never retried (`FailStop`). Files of every release must stay readable;
+docs/internals/storage.md has the formats.
+
+May import `core.budget`, the core's helper packages and `transport`.
 """

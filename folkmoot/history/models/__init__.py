@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Models share no code with the machines, or they would share their bugs. They know nothing of time,
-and where a history leaves something open they allow it: a correct cluster must never be accused.
+Models must not import the state machines, or they would share their bugs. They ignore time and
+allow any outcome that a history leaves open, so a correct cluster never fails the check.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,22 +1,22 @@
-"""Base of each machine of which sessions hold a part until they give it back: a lock, permits.
+"""Base classes for state machines that issue grants, such as locks and semaphores.
 
-Pure: no I/O, no clock, no randomness. `grant_proxy.py` is the base of the proxies.
+Pure: no I/O, no clock, no randomness. `grant_proxy.py` is the client side.
 
-A claim ends by release, by withdrawal, by an operator's force, or with its session. In that same
-entry the next in the queue are granted what is free then, so a hand-off is one entry. (Of a session
-with thousands of resources open, the machine hears some batches later.) Tokens strictly increase.
+A claim ends when it is released, withdrawn or evicted, or when its session ends. The same entry
+grants the freed part to the next waiters. If a session has thousands of resources open, the machine
+may learn of its end several batches later. Tokens strictly increase.
 
     commands   release(token)     withdraw(request)     extend(token, ttl_ms)     (un)subscribe
                folkmoot_add_ttl(token, ttl_ms)
-               A subclass adds what claims a part, and what takes it from its holder.
+               Subclasses add the commands that acquire and evict.
     events     to a claim's owner: see `grant_queue.py`; to subscribers:
                granted [PARTY, ...]
                freed [[token, ...], cause]  "released", "expired" (with the session), "evicted",
                                             or "handed over" (to another session)
-               PARTY: [token (0: waits), session, client's name, since (log time), part, label]
+               PARTY: [token (0: waiting), session, client name, since (log time), part, label]
 
-A claim with a TTL may hold for so long: then its owner is asked to end its work, and gives the part
-back when that is done. So nobody else has it before.
+When a claim's TTL passes, its owner is asked to stop and release it. The next waiter gets the grant
+only after that release.
 """
 
 from __future__ import annotations

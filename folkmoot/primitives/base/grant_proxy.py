@@ -1,10 +1,10 @@
-"""Base of each proxy of something of which clients hold a part: a lock, permits of a semaphore.
+"""Base classes for proxies that acquire grants, such as locks and semaphores.
 
-GUARDED CODE. The body of `async with` is cancelled before the cluster can grant its part to another
-session; then LockLost, or what the primitive has for it, is raised. So it either held throughout or
-raises (see `guarded_grant.py`).
+The body of `async with` is cancelled before the cluster can give its grant to another session. It
+then raises `LockLost` or the primitive's equivalent, so a block that completes held its grant
+throughout (see `guarded_grant.py`).
 
-The machine behind it is in `grant_machine.py`.
+`grant_machine.py` is the server side.
 """
 
 from __future__ import annotations

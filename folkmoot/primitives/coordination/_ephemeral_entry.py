@@ -1,7 +1,7 @@
-"""What a client keeps on the servers for as long as a body runs, whatever becomes of its sessions.
+"""An entry that exists while a block runs: the base of memberships and registrations.
 
-It is owned by the session, so that it goes when the client dies; and it is made anew under the next
-one where the session alone was lost.
+The session owns the entry, so it disappears when the client dies. If only the session is lost, the
+client recreates the entry in its next session.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ LOOK_S = 0.25
 """So often it looks whether a name is free."""
 
 
-class Kept(Generic[V]):
+class EphemeralEntry(Generic[V]):
     """A value under a name of its own, while its body runs: to be entered with `async with`."""
 
     def __init__(

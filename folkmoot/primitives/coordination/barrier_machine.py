@@ -5,7 +5,7 @@ Pure: no I/O, no clock, no randomness. `barrier.py` is the other half.
     commands   wait(request) -> [position, revision], or nil where it waits    abort()    reset()
     queries    describe()
     events     changed [how many wait, whether it is broken]    to subscribers
-               done, as `base/waiting_machine.py` has it, to who waited: with a position, or with nil
+               done, to waiters (see `base/waiting_machine.py`): with a position, or with nil
                where it was aborted or reset
 """
 

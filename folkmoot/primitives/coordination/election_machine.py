@@ -12,7 +12,7 @@ ordered by priority, and then first come, first served; a newcomer never deposes
                proclaim(token, value)
                promote(candidate)    transfer(candidate)    evict(candidate)    (un)subscribe
     queries    leader()   describe()
-    events     to the owner of a claim: see `base/grant_queue.py`; to subscribers, each about one reign:
+    events     to a claim's owner: see `base/grant_queue.py`; to subscribers, each about one reign:
                elected LEADER    changed LEADER    vacant [token, cause]
                LEADER: [token, value, since, session, client, candidate]
                to subscribers of the key "candidates": joined CANDIDATE    left candidate

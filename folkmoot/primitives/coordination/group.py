@@ -18,7 +18,7 @@ import attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.coordination._ephemeral_entry import Kept
+from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
@@ -50,7 +50,7 @@ class GroupMessage:
     revision: int
 
 
-class Membership(Kept[V]):
+class Membership(EphemeralEntry[V]):
     """A membership of a group, returned by `Group.join()`."""
 
     async def share(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> list[str]:

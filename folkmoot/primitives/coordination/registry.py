@@ -20,7 +20,7 @@ from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.base.options import ReadOptions
-from folkmoot.primitives.coordination._ephemeral_entry import Kept
+from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination.registry_machine import RegistryMachine
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_types import Range
@@ -45,7 +45,7 @@ class Instance:
     is_healthy: bool = True
 
 
-class Registration(Kept[Instance]):
+class Registration(EphemeralEntry[Instance]):
     """A registered service instance, returned by `Registry.register()`."""
 
     async def set_healthy(self, is_healthy: bool, *, timeout: Duration | None = None) -> None:

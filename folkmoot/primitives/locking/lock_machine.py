@@ -1,4 +1,4 @@
-"""The lock's replicated half: the whole is held by one session at a time (see `base/grant_machine.py`).
+"""The lock's state machine: one session holds it at a time (see `base/grant_machine.py`).
 
 Pure: no I/O, no clock, no randomness. Driven by the multiplexer; `lock.py` is the other half, and
 says what a user may rely on.

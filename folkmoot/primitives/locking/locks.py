@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from folkmoot.core.client.command_collector import Together
+from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import NO_TIMEOUT
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -165,7 +165,7 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
     """Claim all at once, and wait until all are held. What fails is given up by the caller."""
     claims = [wait.claim for wait in waits]
     granted, client = _AllGranted(claims), claims[0].client
-    with Together(client) as acquire:
+    with CommandCollector(client) as acquire:
         for wait in waits:
             args = wait.claim.key, wait.timeout_ms, *((0, label) if label else ())
             wait.sent(wait.claim.resource.send(LockMachine.acquire.__name__, *args))
@@ -181,7 +181,7 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
         wait.answered(await call.wait(NO_TIMEOUT))
     await (granted.wait() if granted.done else until_granted(claims))
     if ttl_ms:  # from now on: that of the first is not to run out while the last is waited for
-        with Together(client) as extend:
+        with CommandCollector(client) as extend:
             for claim in claims:
                 claim.resource.send(LockMachine.extend, claim.token, ttl_ms)
         await extend.refused()  # where one was lost, this client has heard so before

@@ -4,7 +4,7 @@ WHAT IT PROMISES. Every change is one entry of the log, so all clients agree on 
 changes. The index of the entry is the change's REVISION; that of the entry that set a key last is
 the key's VERSION. Reads are linearizable by default. A change that was answered is never lost.
 
-KEYS are str, in the order of their code points. VALUES go through a codec (`values/encoding.py`) and are
+KEYS are str, in code point order. VALUES go through a codec (`values/encoding.py`) and are
 bytes to the servers. Too large ones are refused before they are sent.
 
 TIMES TO LIVE count in log time, which stands still while there is no leader: a key never expires

@@ -1,6 +1,6 @@
 """The watch of a map: its changes, and what it holds when changes were missed.
 
-The client's half, for `map.py`; driven by `watching/watch.py`. No clock, no randomness, and no I/O but what
+Used by `map.py`; driven by `watching/watch.py`. No clock, no randomness, and no I/O but what
 the resource does.
 """
 

@@ -10,7 +10,7 @@ configured, or HELD_MAX: those bound what a topic takes, whatever subscribers an
 `floor` is the revision of the newest message that has gone.
 
 A CURSOR is a name and the revision up to which its messages are acknowledged. One consumer at a
-time holds it (see `base/grant_queue.py`); others wait, so that they stand by. It holds also while no
+time holds it (see `base/grant_queue.py`); others wait, on standby. It holds also while no
 client consumes, until it is deleted.
 
     commands   publish(message) -> revision    subscribe/unsubscribe(kind, text)
@@ -21,7 +21,7 @@ client consumes, until it is deleted.
     queries    read(after, limit)    tail(before, limit)    has_cursor(cursor)
                subscribers()    describe()
     events     message [revision, time, message], to each session that subscribed, its own included;
-               to a consumer, as `base/grant_queue.py` says; a grant's note is the acknowledged revision
+               to a consumer (`base/grant_queue.py`); a grant's note is the acknowledged revision
 
 A retained message is owed to the entry that published it, a subscription to the one that made it.
 The remainder is small: head and floor, which outlive all messages, the cursors and the last token.

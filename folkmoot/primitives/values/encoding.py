@@ -1,21 +1,21 @@
-"""Values: how what a user stores becomes bytes, and bytes what he stored.
+"""Encodes and decodes application values.
 
-Pure: no I/O, no clock, no randomness. Only clients do this: to the servers a value is opaque bytes.
+Pure: no I/O, no clock, no randomness. Only clients use it; servers store opaque bytes.
 
-A proxy uses the codec that it was given, or else follows the resource's record
-(core/protocol/codec_record.py). The bytes do not say how they were made, and name no classes:
+A proxy uses the codec that it was given, or else the resource's recorded codec
+(core/protocol/codec_record.py). The bytes identify neither a codec nor a class.
 
-    codec="msgpack"     plain data, as msgpack: None, bool, int, float, str, bytes, list, dict
-    type=User           an attrs class or a dataclass, or any type made of these, as the msgpack
-                        data of its fields: through cattrs, which is imported only then
-    codec="bytes"       bytes, as they are
-    codec="json"        what the json module takes, as UTF-8
-    codec=object        anything with `encode(value) -> bytes` and `decode(bytes) -> value`
+    codec="msgpack"     None, bool, int, float, str, bytes, list and dict
+    type=User           the fields of an attrs class, a dataclass or a type composed of them, as
+                        msgpack; converted by cattrs, which is imported on demand
+    codec="bytes"       bytes, unchanged
+    codec="json"        anything that the json module accepts, as UTF-8
+    codec=object        an object with `encode(value) -> bytes` and `decode(bytes) -> value`
 
-With type= and codec="json" the data of the fields goes into JSON.
+With both `type=` and `codec="json"`, the fields are stored as JSON.
 
-EQUAL VALUES may be stored as different bytes: the keys of a dict are in another order, or the class
-has gained a field since. Servers compare bytes, so proxies ask `Values.essence` where those differ.
+Equal values can have different bytes, for example if dict keys are reordered or a class gains a
+field. Servers compare bytes, so proxies fall back to `Values.essence` when the bytes differ.
 """
 
 from __future__ import annotations

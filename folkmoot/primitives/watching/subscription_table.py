@@ -1,16 +1,15 @@
-"""An index from filters of keys to their subscribers.
+"""An index from key filters to their subscribers.
 
 Pure: no I/O, no clock, no randomness.
 
-The same index stands on both sides. A machine keeps SESSIONS in it, as a part of its replicated
-state: an event goes once to each session with a filter that fits, however many fit. A client's
-feed keeps its WATCHES in it, and hands out to them what arrived once.
+A machine indexes sessions, as replicated state, and sends an event once to each session that has a
+matching filter. A client's feed indexes watches, and passes the event on to each match.
 
-A machine whose retention is ENTRIES gives each filter its OWNER, the index of the entry that set
-it, and is handed it back when the filter goes. For all others it is 0, and means nothing.
+With `Retention.ENTRIES`, each filter has an owner: the index of the entry that set it. Removing the
+filter returns its owner. Other machines use 0.
 
-A filter is a pair of `KEY` and a key, or `PREFIX` and a prefix; the prefix "" is everything, which
-is all that resources without keys take: theirs are a part of one record (see
+A filter is `(KEY, key)` or `(PREFIX, prefix)`. The empty prefix matches everything. Resources
+without keys accept only that filter, and store their subscriptions within one record (see
 core/state/snapshot_freeze.py).
 """
 

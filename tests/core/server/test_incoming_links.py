@@ -152,7 +152,7 @@ def test_a_member_has_one_link_and_the_newest_counts() -> None:
     assert [link.closed for link in links] == [True, False, True, False]
     assert links[0].reason == "member 2 has connected again"
     assert len(incoming.members) == 2
-    speaking = world[1].replica.peer_handshake.speakers._speaking
+    speaking = world[1].replica.peer_handshake.duplicates._processes
     assert speaking.keys() == {2, 3}
     receivers[-1].on_closed(links[-1], "")  # type: ignore[arg-type]
     assert speaking.keys() == {3}, "who speaks as member 2 next is no copy of it"

@@ -11,7 +11,7 @@ import anyio
 import pytest
 from anyio.abc import TaskGroup
 
-from folkmoot.core.client.command_collector import Together
+from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.errors import FolkmootError, OperationTimeout, Overloaded
 from folkmoot.core.protocol.client_frames import FrameType
@@ -221,7 +221,7 @@ async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -
 async def test_each_operation_of_a_transaction_counts_in_the_outbox() -> None:
     async with world(ClientConfig(outbox_max=3)) as (client, _, _):
         counter = client.resource("n", "counter")
-        with pytest.raises(Overloaded, match="outbox_max"), Together(client):  # noqa: PT012
+        with pytest.raises(Overloaded, match="outbox_max"), CommandCollector(client):  # noqa: PT012
             for _ in range(3):
                 counter.send("add", 1)
 

@@ -61,7 +61,7 @@ class MemberRequests:
     ) -> dict[str, object] | None:
         """Take a newcomer in; None: ask again.
 
-        `certificate` is its own: the gatekeeper has seen to that.
+        `certificate` is its own, as `AccessControl` has verified.
         """
         if cluster not in (NodeConfig().cluster, self._local.config.cluster):
             raise BadCommand(

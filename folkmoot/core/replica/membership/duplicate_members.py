@@ -1,17 +1,14 @@
-"""Which process speaks for each member: two that run on copies of one data directory are found out.
+"""Detects two processes that run as one member, on copies of its data directory.
 
-Pure: no I/O, no clock, no randomness. Asked by `core/replica/membership/handshake.py` at each
-HELLO.
+Pure: no I/O, no clock, no randomness. `handshake.py` calls it for each HELLO.
 
-A directory belongs to one process at a time. Two that vote and acknowledge in one member's name can
-lose what was acknowledged. The second could be the first one, started again, so it takes a while to
-tell:
+Two processes that vote and acknowledge as one member can lose committed writes. A duplicate first
+looks like a restart, so detection takes four steps:
 
-    1. process A speaks for member 2
-    2. process B says hello as member 2. A may have ended without a word: B is believed, and A's
-       link is closed
-    3. A says hello again, so it is alive. It was there first: it is believed, B's link is closed
-    4. B says hello again, and is refused for good
+    1. Process A is connected as member 2.
+    2. Process B connects as member 2. A may have crashed, so B is accepted and A's link is closed.
+    3. A reconnects, so it is alive. It came first, so it is accepted and B's link is closed.
+    4. B reconnects, and is rejected permanently.
 """
 
 from __future__ import annotations
@@ -23,37 +20,37 @@ from folkmoot.core.types import NodeId
 
 
 @attrs.define
-class _Rivals:
-    """Two processes that have said to be one member."""
+class _Conflict:
+    """Two processes that claim to be the same member."""
 
     first: float
     second: float
     is_first_back: bool = False
 
 
-class Speakers:
-    """Who speaks for the other members. A process is known by when it was started."""
+class DuplicateDetector:
+    """Tracks the process behind each other member, identified by its start time."""
 
     def __init__(self) -> None:
-        self._speaking: dict[NodeId, float] = {}
-        self._rivals: dict[NodeId, _Rivals] = {}
+        self._processes: dict[NodeId, float] = {}
+        self._conflicts: dict[NodeId, _Conflict] = {}
 
-    def speaks(self, node_id: NodeId, process: float) -> None:
-        """A process says hello as a member. Raises NotAMember where another one is that member."""
-        before, rivals = self._speaking.get(node_id, process), self._rivals.get(node_id)
+    def connected(self, node_id: NodeId, process: float) -> None:
+        """Record a HELLO. Raises `NotAMember` if the process is a duplicate."""
+        before, conflict = self._processes.get(node_id, process), self._conflicts.get(node_id)
         if before != process:
-            if rivals == _Rivals(before, process, is_first_back=True):
+            if conflict == _Conflict(before, process, is_first_back=True):
                 raise NotAMember(
                     f"member {node_id} is running already, and this is another process with a copy "
                     "of its data directory. A copy may not run: to have one more server, start it "
                     "on an empty directory, with --join"
                 )
-            if rivals == _Rivals(process, before):
-                rivals.is_first_back = True
+            if conflict == _Conflict(process, before):
+                conflict.is_first_back = True
             else:
-                self._rivals[node_id] = _Rivals(before, process)
-        self._speaking[node_id] = process
+                self._conflicts[node_id] = _Conflict(before, process)
+        self._processes[node_id] = process
 
-    def silent(self, node_id: NodeId) -> None:
-        """The link on which a member spoke has ended."""
-        self._speaking.pop(node_id, None)
+    def disconnected(self, node_id: NodeId) -> None:
+        """Record that a member's link has closed."""
+        self._processes.pop(node_id, None)

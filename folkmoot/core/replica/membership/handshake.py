@@ -28,7 +28,7 @@ from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import INFO
-from folkmoot.core.replica.membership.duplicate_members import Speakers
+from folkmoot.core.replica.membership.duplicate_members import DuplicateDetector
 from folkmoot.core.replica.membership.founding import Introduction
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
@@ -73,7 +73,7 @@ class PeerHandshake:
         """What members say of themselves, this one included: see `members`."""
         if not config.is_embedded:
             self.told[identity.node_id] = self.own
-        self.speakers = Speakers()
+        self.duplicates = DuplicateDetector()
         self._members: _Members = {}
         self._members_from: tuple[_Members, _Members] = ({}, {})
 
@@ -136,7 +136,7 @@ class PeerHandshake:
             return self._mistaken(node_id, cluster_id, told, wanted)
         met = self._meet(node_id, cluster_id, told)
         if met.is_up:
-            self.speakers.speaks(met.node_id, told.get("started_at", 0.0))
+            self.duplicates.connected(met.node_id, told.get("started_at", 0.0))
         return self._noted(met)
 
     def _mistaken(
@@ -284,7 +284,7 @@ class PeerHandshake:
     def silent(self, met: Met) -> None:
         """The link has ended on which a member said hello."""
         if met.is_up:
-            self.speakers.silent(met.node_id)
+            self.duplicates.disconnected(met.node_id)
         self._lifecycle.silent(met.node_id, met.info.directory_id)
 
     def change(self, *, is_drained: bool) -> bytes:
