@@ -37,6 +37,8 @@ def plain_scalar(value: Any) -> Any:
 
 def seconds(duration: Duration, what: str = "timeout") -> float:
     """A duration in seconds, from 0 on. Raises UsageError, which calls it `what`."""
+    if (type(duration) is int or type(duration) is float) and 0 <= duration <= DURATION_MAX_S:
+        return duration
     value: object = (
         duration.total_seconds() if isinstance(duration, datetime.timedelta) else duration
     )

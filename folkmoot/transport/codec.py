@@ -48,6 +48,7 @@ _NIL = b"\xc0"
 _LIST_HEADERS = bytes((*range(0x90, 0xA0), 0xDC, 0xDD))
 _CONTAINER_HEADERS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 _NOT_CONTAINERS = bytes(sorted(set(range(256)) - set(_CONTAINER_HEADERS)))
+_IS_CONTAINER = bytes(byte in _CONTAINER_HEADERS for byte in range(256))
 _EXTENSION_HEADERS = bytes((*range(0xC7, 0xCA), *range(0xD4, 0xD9)))
 _HARMLESS = _NOT_CONTAINERS.translate(None, _EXTENSION_HEADERS)
 
@@ -201,6 +202,21 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
     for more than `parts_max` parts (see `count_parts`), once it has come to so many.
     """
     size_bytes = len(data)
+    if (
+        size_bytes <= _SHORT_BYTES_MAX
+        and (parts_max is None or size_bytes <= parts_max)
+        and data.translate(_IS_CONTAINER).count(1) <= DEPTH_MAX
+        and 0xCB not in data
+        and 0xCA not in data
+        and not _KEYS_LEAK
+    ):
+        # The usual frame: too short to exceed a limit, and without floats.
+        try:
+            return msgpack.unpackb(
+                data, ext_hook=_refuse_extension, max_ext_len=0, object_pairs_hook=_unique_keys
+            )
+        except ValueError as error:
+            raise _malformed(data, error) from error
     headers = _container_headers(data)
     # Each part takes a byte at least, so most data needs no counting.
     parts = None

@@ -21,6 +21,7 @@ Frame = tuple[int, int, bytes]
 """type, flags, body"""
 
 _SIZE_BYTES = 4
+_HEADER_BYTES = FRAME_HEADER.size
 _SIZE_MIN = FRAME_HEADER.size - _SIZE_BYTES  # type and flags
 
 _pack_header = FRAME_HEADER.pack
@@ -71,7 +72,12 @@ class FrameReader:
         Raises RemoteProtocolError, naming size and limit, for a frame that is too large or too
         small to be one. Frames before it have been returned by an earlier call.
         """
-        if len(data) < self._missing:
+        end = len(data)
+        if end >= _HEADER_BYTES and not self._kept and self._refusal is None:
+            size_bytes, frame_type, flags = _unpack_header(data)
+            if end - _SIZE_BYTES == size_bytes <= self.frame_bytes_max:  # exactly one frame
+                return [(frame_type, flags, data[_HEADER_BYTES:])]
+        if end < self._missing:
             self._missing -= len(data)
             self._kept += data
             return []

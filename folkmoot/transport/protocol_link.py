@@ -168,3 +168,12 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         if unsent_bytes:
             self._reason += f" ({unsent_bytes} bytes could not be delivered)"
         self._begin_abort()
+
+
+class PlainLink(ProtocolLink, asyncio.Protocol):
+    """An unencrypted link that offers both ways to receive, so each loop takes its faster one.
+
+    asyncio uses the shared buffer. uvloop has its own, and calls `data_received`.
+    """
+
+    data_received = BaseLink._deliver  # noqa: SLF001 - an alias saves a call per receive

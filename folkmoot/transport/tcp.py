@@ -61,7 +61,7 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
-from folkmoot.transport.protocol_link import ProtocolLink
+from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 from folkmoot.transport.resolver import Resolver
 from folkmoot.transport.secure_link import SecureLink
 from folkmoot.transport.secure_stream import SecureStream
@@ -238,7 +238,7 @@ class TcpTransport(BaseTransport):
         loop = asyncio.get_running_loop()
         tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
         parts = self, self.receive_buffer, frame_bytes_max, self.silence_max_s
-        link = ProtocolLink(*parts) if tls is None else SecureLink(*parts, tls)
+        link = PlainLink(*parts) if tls is None else SecureLink(*parts, tls)
         try:
             with anyio.CancelScope(shield=True):  # for one turn, until the link owns the socket
                 await loop.create_connection(lambda: link, sock=sock)
@@ -414,7 +414,7 @@ class _ProtocolListener(_TcpListener):
 
     def _make_link(self) -> ProtocolLink:
         owner = self._owner
-        return ProtocolLink(
+        return PlainLink(
             owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s, self._made
         )
 

@@ -141,13 +141,10 @@ class Connections:
 
     def send(self, frames: list[tuple[int, bytes]]) -> None:
         """Send frames, each on the connection of its number, with one write for each of them."""
-        by_number: dict[int, list[bytes]] = {}
-        for number, frame in frames:
-            by_number.setdefault(number, []).append(frame)
-        for number, found in by_number.items():
+        for number, data in frames if len(frames) == 1 else _joined(frames):
             connection = self._by_number.get(number)
             if connection is not None and connection.link is not None:
-                connection.link.send(found[0] if len(found) == 1 else b"".join(found))
+                connection.link.send(data)
 
     def perform(self, effects: SessionEffects) -> bool:
         """Drop and connect; say whether `start` has something to start."""
@@ -192,3 +189,11 @@ async def _connect(
         connection.on_closed(None, str(error))
     else:
         connection.opened()
+
+
+def _joined(frames: list[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
+    """Concatenate the frames of each connection."""
+    by_number: dict[int, list[bytes]] = {}
+    for number, frame in frames:
+        by_number.setdefault(number, []).append(frame)
+    return [(number, b"".join(found)) for number, found in by_number.items()]

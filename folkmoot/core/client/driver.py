@@ -58,6 +58,7 @@ CLOSE_TIMEOUT_S = 1.0
 """How long leaving a client waits for the cluster to close its session, which else ends by itself
 later.
 """
+_CLOSED = ConnectionState.CLOSED  # a faster lookup
 _LOOKS = 12
 """So often within a session's timeout the loop turns at least, to notice that it stood still."""
 _LOOK_MIN_S = 0.05
@@ -392,7 +393,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
         """Call `pending.run_out()` after so long, unless it is done by then."""
-        if self._timeouts.add(self._now() + timeout_s, pending):
+        if self._timeouts.add(self._now() + timeout_s, pending) and self._timeouts.due < self._due:
             self._wakeup.set()
 
     def check_process(self) -> None:
@@ -405,7 +406,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     def _check(self) -> None:
         # The core ends a turn before the loop does: what came in between would never be answered.
-        if not self._running or self.core.state is ConnectionState.CLOSED:
+        if not self._running or self.core.state is _CLOSED:
             if self._was_entered:
                 raise self.core.closed(f"is closed ({self._why_closed}): nothing was sent")
             raise UsageError("this client is not running yet: use it inside `async with`")
@@ -491,8 +492,9 @@ class SessionDriver(ABC, Generic[Handle]):
             self._turn()
         except Exception as error:  # noqa: BLE001 - raised in the loop
             self._failure = error
-        is_over = self._failure is not None or self.core.state is ConnectionState.CLOSED
-        if is_over or self._next_due() < self._due:
+        core, due = self.core, self._due
+        is_over = self._failure is not None or core.state is _CLOSED
+        if is_over or core.due_at < due or self._timeouts.due < due:
             self._wakeup.set()
 
     def _turn(self) -> float:

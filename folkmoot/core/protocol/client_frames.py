@@ -82,7 +82,12 @@ class FrameType(enum.IntEnum):
     ADMIN_RESULT = 18
     REFUSED_COMMANDS = 19
     MEMBERS = 20
-    # 32 and above: between members, see core/server/peer.py and core/raft/messages.py
+
+
+# Looking up an enum member is slow in Python 3.11, so the hot path uses these.
+COMMANDS, RESULTS = FrameType.COMMANDS, FrameType.RESULTS
+READ, READ_RESULTS = FrameType.READ, FrameType.READ_RESULTS
+# 32 and above: between members, see core/server/peer.py and core/raft/messages.py
 
 
 _OPERATION_BYTES_MIN = 4
@@ -281,6 +286,8 @@ def pack_resource(resource: object, *, fenced: bool = False) -> bytes:
 def _array(items: Sequence[bytes]) -> bytes:
     """The msgpack array of items that are packed already."""
     count = len(items)
+    if count == 1:
+        return b"\x91" + items[0]
     if count < 16:
         header = bytes((0x90 | count,))
     elif count < 1 << 16:
@@ -299,7 +306,7 @@ def commands_frame(
 ) -> bytes:
     """A COMMANDS frame of operations that are packed already (see `pack_operation`)."""
     header = COMMANDS_HEADER.pack(session_id, first_sequence, low_water, event_index)
-    return encode_frame(FrameType.COMMANDS, header + _array(operations))
+    return encode_frame(COMMANDS, header + _array(operations))
 
 
 def read_frame(
@@ -310,8 +317,8 @@ def read_frame(
     operations: Sequence[bytes],
 ) -> bytes:
     """A READ frame of operations that are packed already (see `pack_operation`)."""
-    fields = pack([request_id, str(consistency), at_least, after_sequence])
-    return encode_frame(FrameType.READ, b"\x95" + fields[1:] + _array(operations))  # of five
+    fields = pack_checked((request_id, consistency, at_least, after_sequence))
+    return encode_frame(READ, b"\x95" + fields[1:] + _array(operations))  # of five
 
 
 def commands_header(body: bytes) -> tuple[int, int, int, int]:
@@ -330,8 +337,10 @@ def answers_frame(
     frame_type: FrameType, number: int, index: int, values: Sequence[bytes], errors: Sequence[bytes]
 ) -> bytes:
     """A RESULTS or READ_RESULTS frame of answers that are packed already."""
-    fields = (pack_checked(number), pack_checked(index), _array(values))
-    return encode_frame(frame_type, _array((*fields, _array(errors) if errors else NIL)))
+    head = b"\x94" + pack_checked((number, index))[1:]  # the first two of four fields
+    return encode_frame(
+        frame_type, b"".join((head, _array(values), _array(errors) if errors else NIL))
+    )
 
 
 def decode_operations(payload: bytes, parts_max: int | None = None) -> list[Any]:

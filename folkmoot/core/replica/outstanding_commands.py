@@ -205,6 +205,8 @@ class OutstandingCommands:
         if not self.size_bytes:
             return False
         session = self.sessions[session_id]
+        if not session.groups and 2 * (self.size_bytes + size_bytes) < self.bytes_max:
+            return False
         own_bytes, all_bytes = session.size_bytes + size_bytes, self.size_bytes + size_bytes
         overhead_bytes = FRAME_OVERHEAD_BYTES * (len(session.groups) + 1)
         if session.groups and own_bytes > self.session_bytes_max + overhead_bytes:

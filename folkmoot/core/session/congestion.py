@@ -32,6 +32,8 @@ answered. Neither one burst nor a fixed number of tasks that wait for their answ
 
 def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> float:
     """Return the bytes that may be in flight, now that so many were answered in that time."""
+    if GROWTH * round_trip_s <= ROUND_TRIP_S:  # no congestion: the rest gives the same result
+        return max(flight_bytes * GROWTH, WINDOW_BYTES)
     wanted_s = max(DISTANCES * fastest_s, ROUND_TRIP_S)
     factor = GROWTH if GROWTH * round_trip_s <= wanted_s else wanted_s / round_trip_s
     slow_s = max(wanted_s, SLOW_S)

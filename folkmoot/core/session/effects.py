@@ -26,26 +26,28 @@ class StateChange:
     """The log index at which the session ended, or 0 if unknown."""
 
 
-@attrs.define
 class SessionEffects:
     """Effects of one input, to be carried out in the order of the fields."""
 
-    send: list[tuple[int, bytes]] = attrs.field(factory=list)
-    """Frames, each with the number of the connection that it is for."""
-    disconnect: list[tuple[int, str]] = attrs.field(factory=list)
-    """Drop these connections (or attempts), for these reasons."""
-    connect: list[tuple[int, str]] = attrs.field(factory=list)
-    """Start attempts at these addresses, by these numbers; `connected` or `disconnected` tells what
-    became of each.
-    """
-    answers: list[SentOperation] = attrs.field(factory=list)
-    """Commands and reads that are done."""
-    admin: list[AdminRequest] = attrs.field(factory=list)
-    """Admin requests that are done."""
-    notices: list[StateChange | Event] = attrs.field(factory=list)
-    """In the order in which they happened."""
-    warnings: list[str] = attrs.field(factory=list)
-    """What the application's log is to say."""
+    __slots__ = ("admin", "answers", "connect", "disconnect", "notices", "send", "warnings")
+
+    def __init__(self) -> None:  # created twice per operation, and attrs factories are slower
+        self.send: list[tuple[int, bytes]] = []
+        """Frames, each with the number of the connection that it is for."""
+        self.disconnect: list[tuple[int, str]] = []
+        """Drop these connections (or attempts), for these reasons."""
+        self.connect: list[tuple[int, str]] = []
+        """Start attempts at these addresses, by these numbers; `connected` or `disconnected` tells
+        what became of each.
+        """
+        self.answers: list[SentOperation] = []
+        """Commands and reads that are done."""
+        self.admin: list[AdminRequest] = []
+        """Admin requests that are done."""
+        self.notices: list[StateChange | Event] = []
+        """In the order in which they happened."""
+        self.warnings: list[str] = []
+        """What the application's log is to say."""
 
 
 @attrs.define

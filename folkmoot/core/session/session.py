@@ -43,7 +43,7 @@ from folkmoot.core.errors import (
     SessionExpired,
     from_wire,
 )
-from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED, FrameType, decode
+from folkmoot.core.protocol.client_frames import RESULTS, STOOD_STILL, UNSERVED, FrameType, decode
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.session.addresses import NEVER, Addresses
 from folkmoot.core.session.connector import QUESTION, Connector
@@ -229,7 +229,7 @@ class SessionClient:
                         raise RemoteProtocolError(f"frame type {frame_type} is not for a client")
                     fields = decode(frame_type, body)
                     handler(now, fields)
-                    if frame_type == FrameType.RESULTS:
+                    if frame_type == RESULTS:
                         self.signs.received_results(len(fields[2]), len(body))
                 elif connector.is_trial(number):
                     connector.heard(now, frame_type, decode(frame_type, body))

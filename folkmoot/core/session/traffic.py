@@ -9,7 +9,6 @@ It holds together what must be in one order: answers teach the ids that events n
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from itertools import repeat
 from typing import Any
 
 from folkmoot.core.config import ClientConfig, LimitsConfig
@@ -330,7 +329,8 @@ class Sender:
     def send(self, frames: list[bytes]) -> None:
         """Send these on the present connection."""
         number = self._connector.number
-        self._connector.effects.send.extend(zip(repeat(number), frames))
+        for frame in frames:
+            self._connector.effects.send.append((number, frame))
 
     def ask(self, now: float, frame_type: FrameType, *fields: object) -> None:
         """Send what the present server must answer soon."""

@@ -138,6 +138,10 @@ class Session:
         that of the entry `last_index`, where that is given; None: there are none yet. What was
         acknowledged is passed over.
         """
+        if self.results and last_index is None:
+            newest = self.results[-1]
+            if newest.first_sequence == first_sequence > self.low_water:
+                return newest
         first_sequence = max(first_sequence, self.low_water + 1)
         if first_sequence > self.sequence:
             return None

@@ -113,15 +113,18 @@ class HeldMachine(WatchedMachine):
             claim = self._grants.adopt(context, request, part, value, ttl_ms)
             if claim is not None:
                 return claim.token
-        how: Any = {"part": part, "value": value, "ttl_ms": ttl_ms}
-        claim = self._grants.claim(context, request, timeout_ms, **how)
+        claim = self._grants.claim(
+            context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
+        )
         is_denied = self._grants.inherited and not (claim and claim.token)  # and not refused
         if is_denied and context.lives(context.session, request):  # else another of several came
             self._give_up_inherited(context)
             if claim is not None:
                 return 0  # an event has said so, if it is granted by now
             with suppress(LimitExceeded):  # waiters have taken the room, which cannot be undone
-                claim = self._grants.claim(context, request, timeout_ms, **how)
+                claim = self._grants.claim(
+                    context, request, timeout_ms, part=part, value=value, ttl_ms=ttl_ms
+                )
         if claim is None or not claim.token:
             return 0
         self.granted(context, [claim])

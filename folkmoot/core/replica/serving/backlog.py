@@ -20,7 +20,7 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.client_frames import COMMANDS
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.connection import ClientConnection
@@ -153,7 +153,7 @@ class Backlog:
     def _must_wait(self, connection: ClientConnection, frame: Frame) -> bool:
         """Whether these are commands that others would stand behind. Nothing is behind the last."""
         outstanding = self._outstanding
-        if frame[0] != FrameType.COMMANDS or not outstanding.size_bytes:
+        if frame[0] != COMMANDS or not outstanding.size_bytes:
             return False
         if connection in self._ended:
             return False

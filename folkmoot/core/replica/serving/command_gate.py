@@ -22,6 +22,7 @@ from functools import partial
 from folkmoot.core.errors import Overloaded, RemoteProtocolError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import (
+    COMMANDS,
     FrameType,
     check_count,
     commands_header,
@@ -81,7 +82,7 @@ class CommandGate:
         expected = outstanding.sessions[session_id].next_sequence
         if first != expected and not self._may_skip_to(connection, first):
             return
-        check_count(FrameType.COMMANDS, body, self._limits.frame_operations_max)
+        check_count(COMMANDS, body, self._limits.frame_operations_max)
         operations = decode_operations(body, self._parts_max)
         count = len(operations)
         self._meter.work += count

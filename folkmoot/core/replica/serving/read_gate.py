@@ -10,6 +10,7 @@ from collections import Counter
 from folkmoot.core.errors import FolkmootError, Overloaded, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import (
     DIRECTORY,
+    READ,
     FrameType,
     check_count,
     check_operation,
@@ -49,13 +50,14 @@ class ReadGate:
         self._reads = reads
         self._access_control = access_control
         self._meter = meter
+        self._parts_max = frame_parts_max(local.config.limits)
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Queue a READ frame, or refuse it."""
         limits = self._local.config.limits
-        check_count(FrameType.READ, body, limits.frame_operations_max)
+        check_count(READ, body, limits.frame_operations_max)
         request_id, level_name, at_least, after_sequence, operations = decode(
-            FrameType.READ, body, frame_parts_max(limits)
+            READ, body, self._parts_max
         )
         level = _CONSISTENCIES.get(level_name)
         if level is None:

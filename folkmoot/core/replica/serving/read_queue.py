@@ -31,7 +31,11 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, Overloaded
-from folkmoot.core.protocol.client_frames import READ_OVERHEAD_BYTES, FrameType, error_fields
+from folkmoot.core.protocol.client_frames import (
+    READ_OVERHEAD_BYTES,
+    READ_RESULTS,
+    error_fields,
+)
 from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, SLOT_BYTES, AnswerFrame
 from folkmoot.transport.codec import elements, pack_answer
 
@@ -106,7 +110,7 @@ class PendingRead:
                 break
             count = min(2 * count, OPERATIONS_UNTIMED)
         self.left -= len(frame.values)
-        return frame.encode(FrameType.READ_RESULTS, self.request_id, index)
+        return frame.encode(READ_RESULTS, self.request_id, index)
 
     def _refuse(self, session_id: int, operation: list[object]) -> object:
         raise BadCommand(self.refusal)

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import attrs
 
-from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.client_frames import RESULTS, FrameType
 from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, AnswerFrame
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.sessions import Session
@@ -54,7 +54,7 @@ class SessionDelivery:
         if results.size_bytes + count <= FRAME_BYTES:
             self.next_sequence = results.first_sequence + count
             fields = (results.first_sequence, results.index, results.values, results.errors)
-            return encode_frame(FrameType.RESULTS, pack_checked(fields))
+            return encode_frame(RESULTS, pack_checked(fields))
         frame, size_bytes = AnswerFrame(), 0
         errors = {fields[0]: fields[1:] for fields in results.errors or ()}
         for offset, value in enumerate(results.values):
@@ -64,4 +64,4 @@ class SessionDelivery:
         taken = len(frame.values)
         self.next_sequence = results.first_sequence + taken
         index = results.index - (count - taken)
-        return frame.encode(FrameType.RESULTS, results.first_sequence, index)
+        return frame.encode(RESULTS, results.first_sequence, index)
