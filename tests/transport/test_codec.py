@@ -6,6 +6,7 @@ import struct
 import sys
 import tracemalloc
 from collections.abc import Iterator
+from functools import partial
 from typing import Any
 
 import msgpack
@@ -227,13 +228,13 @@ def test_keys_are_not_interned_where_they_would_never_be_freed(padding: int) -> 
 def test_nor_when_they_are_packed(padding: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """`pack` decodes what it has made, to check it."""
     allowed: list[int] = []
-    decode = codec._decode
 
-    def noting(data: bytes, **options: Any) -> Any:
+    def noting(decode: Any, data: bytes, **options: Any) -> Any:
         allowed.append(options.get("max_map_len", -1))
         return decode(data, **options)
 
-    monkeypatch.setattr(codec, "_decode", noting)
+    monkeypatch.setattr(codec, "_decode", partial(noting, codec._decode))
+    monkeypatch.setattr(msgpack, "unpackb", partial(noting, msgpack.unpackb))
     pack({"a key": bytes(padding)})
     assert allowed == [0 if codec._KEYS_LEAK else -1]
 

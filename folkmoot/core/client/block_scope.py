@@ -22,9 +22,9 @@ class BlockScope:
 
     __slots__ = ("_cancelling", "_scope", "enter", "task")
 
-    def __init__(self) -> None:
+    def __init__(self, scope: anyio.CancelScope) -> None:
         self.task = running_task()
-        self._scope = anyio.CancelScope()
+        self._scope = scope
         self.enter = self._scope.__enter__
         self._cancelling = 0
         """`Task.cancelling()` just before this scope was cancelled."""

@@ -119,6 +119,8 @@ class SessionDriver(ABC, Generic[Handle]):
         """Takes the commands that are to be sent together, while they are issued."""
         self.waiter_type: type[Waiter[Any]] = Waiter
         """What a command's answer is waited for in; a collector may want another."""
+        self.scope_type = anyio.CancelScope
+        """Once running, the backend's own class, which does not detect the backend on each call."""
         self.is_ending = False
         """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
         self.leaving: anyio.Event | None = None
@@ -159,6 +161,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self._call_soon = soon_caller(self._wakeup)
         self._closed: Waiter[None] = Waiter()
         self._loop_scope = anyio.CancelScope(shield=True)
+        self.scope_type = type(self._loop_scope)
         tasks = anyio.create_task_group()
         await tasks.__aenter__()
         self._tasks = tasks

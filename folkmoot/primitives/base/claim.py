@@ -11,7 +11,6 @@ from collections.abc import Callable
 from typing import Any
 from weakref import ref
 
-import anyio
 import attrs
 
 from folkmoot.core.client.resource import Call, ResourceHandle
@@ -328,7 +327,7 @@ class Claim(Request):
     async def _settle(self) -> None:
         assert self.release_call is not None, f"no release of {self.title} was sent"
         try:
-            with anyio.CancelScope(shield=True):
+            with self.client.scope_type(shield=True):
                 await self.release_call.waiter.wait()
         except BadCommand as error:  # its arguments were invalid, so it is still held
             self.apply(Input.GIVE_UP, Ending(error.code))

@@ -137,7 +137,7 @@ class Grant:
         if claim.client.leaving is not None:
             await claim.client.decided()
         claim.check()
-        scope = BlockScope()
+        scope = BlockScope(claim.client.scope_type())
         self.guard(scope)
         self._scope = scope
         claim.enter(scope.task)
