@@ -114,6 +114,8 @@ class DiskBudget(Reserve):
         self._has_warned = False
         self.must_pause_appends = False
         """As a follower, accept no entries: they would take the space of the running compaction."""
+        self.awaits_trim = self._was_reclaimed = False
+        self._observed_backlog_bytes = self.compaction.backlog_bytes
 
     def observe(
         self,
@@ -136,14 +138,15 @@ class DiskBudget(Reserve):
         self.reserve_bytes = self._config.reserve_beside(needed_bytes)
         self._headroom_bytes = usable_bytes - self.reserve_bytes
         events = self._update(usable_bytes)
-        self.must_pause_appends = False
+        self._was_reclaimed, self._observed_backlog_bytes = False, self.compaction.backlog_bytes
+        self.must_pause_appends = self.awaits_trim
         if self.shortage is not None and self.shortage.is_spent:
             space = DiskSpace(self._config, free_bytes - unacked_bytes)
             slack_bytes = space.spare_bytes - needed_bytes
             rate = self._command_rate(slack_bytes)
             self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
             is_behind = is_compacting and self.compaction.backlog_bytes > 0
-            self.must_pause_appends = is_behind and slack_bytes < self._margin_bytes
+            self.must_pause_appends |= is_behind and slack_bytes < self._margin_bytes
         if self.shortage is None:
             self._has_warned = False
         elif not (self.can_compact or self._has_warned):
@@ -151,9 +154,20 @@ class DiskBudget(Reserve):
             events.append(NoRoomToCompact(usable_bytes, self._config.log_room_bytes))
         return events
 
-    def compaction_ended(self) -> None:
-        """Accept entries again, without waiting for the next measurement."""
-        self.must_pause_appends = False
+    @property
+    def is_stale(self) -> bool:
+        """Whether to measure at once: space was reclaimed, or much old log was replayed."""
+        replayed_bytes = self.compaction.backlog_bytes - self._observed_backlog_bytes
+        return self._was_reclaimed or replayed_bytes >= 2 * self.measure_bytes
+
+    def compacted(self) -> None:
+        """Note a finished compaction. A pause lasts until the log that it replaces is removed."""
+        self.compaction.compacted()
+        self.awaits_trim = self.must_pause_appends
+
+    def trimmed(self) -> None:
+        """Note that the removal which `awaits_trim` asks for is complete."""
+        self.awaits_trim, self._was_reclaimed = False, True
 
     def is_throttling(self, leader: Shortage | None) -> bool:
         """Return whether a leader with this shortage, and the same settings, throttles commands."""

@@ -251,8 +251,7 @@ class CompactionPolicy:
             self._retry_at = 0.0  # the next `tick` says when
             return
         self.index = index
-        self._estimate.compacted()
-        self._budget.compaction_ended()
+        self._budget.compacted()
         self._retry_at = None
         self._may_be_unclean = True
         self._threshold = max(self._config.compaction_log_bytes, records_bytes)
@@ -284,6 +283,8 @@ class CompactionPolicy:
             return
         self._trim_at, self._cannot_roll = now + TRIM_S, False
         self._trim(now, sending=sending)
+        if self._budget.awaits_trim:  # jobs run in order
+            self._storage.post(Sweep(), lambda _: self._budget.trimmed())
         if is_low or self._may_be_unclean:
             self._clean()
 

@@ -51,3 +51,23 @@ def test_log_for_a_snapshot_transfer_is_limited_by_the_free_space(free_mib, most
     budget = observed(free_mib)
     assert budget.log_retention(for_snapshot=True)[1] == most_mib * MIB
     assert budget.log_retention(for_snapshot=False)[1] == min(most_mib, 256) * MIB
+
+
+def test_a_pause_lasts_until_the_compacted_log_is_removed():
+    budget = observed(60, 40, is_compacting=True)
+    budget.compaction.frozen(0)
+    budget.compacted()
+    budget.observe(20 * MIB)
+    assert budget.must_pause_appends
+    budget.trimmed()
+    assert budget.is_stale
+    budget.observe(60 * MIB)
+    assert (budget.must_pause_appends, budget.is_stale) == (False, False)
+
+
+def test_log_replayed_after_a_restart_calls_for_a_new_measurement():
+    budget = observed(200)
+    budget.compaction.applied(150 * MIB)
+    assert budget.is_stale
+    budget.observe(200 * MIB)
+    assert budget.shortage is not None

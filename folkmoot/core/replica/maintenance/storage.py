@@ -54,7 +54,7 @@ class StorageMaintenance:
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
-        if self._reserves.is_due(now):
+        if self._reserves.is_due(now) or self._reserves.disk.is_stale:
             self._measure(now)
 
     def after(self, now: float, applicable: int) -> None:
