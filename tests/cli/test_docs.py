@@ -1,7 +1,6 @@
 """The pages on the command line and the configuration say what is there."""
 
 import ast
-import itertools
 import json
 import re
 from collections.abc import Iterator
@@ -40,9 +39,10 @@ def meanings() -> dict[tuple[str, str], str]:
 
 def settings_tables() -> Iterator[str]:
     texts = meanings()
-    for table, settings in itertools.groupby(
-        SETTINGS.values(), lambda setting: setting.path.rpartition(".")[0]
-    ):
+    tables = {}
+    for setting in SETTINGS.values():
+        tables.setdefault(setting.path.rpartition(".")[0], []).append(setting)
+    for table, settings in tables.items():
         yield f"\n### {f'`[{table}]`' if table else 'At the top of the file'}\n\n"
         yield "| setting | default | meaning |\n|---|---|---|\n"
         for setting in settings:

@@ -236,3 +236,22 @@ def test_what_is_applied_again_is_marked_as_replayed(tmp_path: Path) -> None:
     audit.close()
     audit._thread.join()
     assert [one.get("replayed") for one in trail(tmp_path, "changes.jsonl")] == [None, True, None]
+
+
+@pytest.mark.slow
+def test_export_and_import_obey_the_rules(cluster: LocalCluster, tmp_path: Path) -> None:
+    mover = {"FOLKMOOT_TLS_TOKEN": say(cluster, "token issue mover")}
+    say(cluster, "set moved/open k public --codec json")
+    say(cluster, "set moved/secret k hidden")
+    say(cluster, "access allow mover moved/open read")
+    say(cluster, "access allow mover copies write")
+    file = tmp_path / "export.jsonl"
+    printed = say(cluster, f"export --all -o {file}", **mover)
+    assert "secret" not in printed + file.read_text()
+    say(cluster, f"export moved/secret -o {file}", ExitCode.DENIED, **mover)
+    file.write_text(file.read_text().replace("public", "edited"))
+    say(cluster, f"import {file}", ExitCode.DENIED, **mover)
+    assert say(cluster, "get moved/open k") == "public"
+    say(cluster, f"import {file} --into copies/one", **mover)
+    assert say(cluster, "get copies/one k --raw") == '"edited"'
+    assert say(cluster, "codec copies/one") == "json"

@@ -13,6 +13,7 @@ import click
 from folkmoot.cli.common.argument_types import NAME, SECONDS, bytes_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import VERBATIM, Options
+from folkmoot.core.types import EXPIRES_AT_MIN_S
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
@@ -30,11 +31,17 @@ def _unix_time(
 ) -> float | None:
     if text is None:
         return None
-    with suppress(ValueError):
-        return float(text)
     with suppress(ValueError, OverflowError):
-        return datetime.fromisoformat(text).timestamp()
-    raise click.BadParameter(f"{text!r} is not a Unix time or a time such as 2030-01-31T12:00Z.")
+        try:
+            unix_s = float(text)
+        except ValueError:
+            unix_s = datetime.fromisoformat(text).timestamp()
+        if unix_s >= EXPIRES_AT_MIN_S:
+            return unix_s
+    raise click.BadParameter(
+        f"{text!r} is not a time after 2001: write Unix seconds or a time such as "
+        "2030-01-31T12:00Z, or use --ttl for a duration."
+    )
 
 
 name_argument = click.argument("map_name", metavar="NAME", type=NAME)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from folkmoot.api.stored_values import StoredInfo, describe_stored
+from folkmoot.api.stored_values import StoredCodec, StoredInfo, describe_stored
 from folkmoot.cli.common.values import TypedValues
-from folkmoot.core.errors import PermissionDenied
+from folkmoot.core.errors import PermissionDenied, UsageError
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
@@ -32,3 +33,16 @@ async def typed_values(
     """Use --codec, else the codec record, else the samples. Raises AmbiguousCodec."""
     info = None if explicit else await stored_info(cluster, name, timeout_s)
     return TypedValues.of(f"{type_name} {name!r}", info.codec if info else None, samples, explicit)
+
+
+async def check_write_codec(
+    cluster: Cluster, name: str, explicit: str | None, timeout_s: float | None
+) -> None:
+    """Raise UsageError if --codec contradicts the record, because readers follow the record."""
+    info = await stored_info(cluster, name, timeout_s) if explicit else None
+    if info and info.codec and StoredCodec(name, info.codec).name != explicit:
+        raise UsageError(
+            f"{info.type_name} {name!r} records codec {info.codec}, so readers would misread a "
+            f"value in {explicit}: omit --codec, or correct the record with "
+            f"`folkmoot codec {shlex.quote(name)} {explicit}`"
+        )

@@ -20,6 +20,7 @@ import attrs
 
 from folkmoot.api.stored_values import choose_codec
 from folkmoot.core.errors import UsageError
+from folkmoot.core.util.parsing import parse_boolean
 from folkmoot.primitives.values.json_form import to_form
 from folkmoot.primitives.values.plain_values import unpack_value
 
@@ -129,7 +130,19 @@ class TypedValues:
             return value
         if "strings" in kinds or kinds == {"null"}:
             return _text(data)
+        if "true or false" in kinds:
+            with contextlib.suppress(ValueError):
+                return parse_boolean(data.decode())
         return self._refuse(data, kinds)
+
+    def check_encoded(self, data: bytes) -> None:
+        """Raise UsageError unless an encoded value has a type that is already in use."""
+        kinds = {_kind(value) for value in self.replaced or self.known}
+        if self.codec == "bytes" or kinds <= {"null"}:
+            return
+        value = _SAMPLERS[self.codec](data)
+        if self._like_one_of(kinds, value, b"") is _NONE:
+            raise UsageError(f"{self._describe(kinds)}, but {value!r:.40} has a different type")
 
     def doubt(self, data: bytes, value: object) -> str:
         """Say what else VALUE may have been meant to be; "" where what is there leaves no doubt.
@@ -169,12 +182,16 @@ class TypedValues:
         objects = [value.keys() for value in there if isinstance(value, Mapping)]
         return set.intersection(*map(set, objects)) if objects else set()
 
-    def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
+    def _describe(self, kinds: set[str]) -> str:
         fields = ", ".join(sorted(map(str, self._fields())))
         of_fields = f" with the fields {fields}" if "objects" in kinds and fields else ""
         names = [_KINDS[kind].one if self.replaced else kind for kind in sorted(kinds)]
         there = f"{' or '.join(names)}{of_fields}"
         under = f" under {self.key!r}" if self.replaced else ""
+        return f"{self.where} holds {there}{under}"
+
+    def _refuse(self, data: bytes, kinds: set[str]) -> NoReturn:
+        fields = self._fields()
         forms = " or ".join(
             "JSON with all of these fields" if kind == "objects" and fields else _KINDS[kind].form
             for kind in sorted(kinds)
@@ -183,7 +200,7 @@ class TypedValues:
         shown = typed if len(typed) <= 40 else typed[:40] + "..."
         type_ = "text" if _from_json(data) is _NONE else "json"
         raise UsageError(
-            f"{self.where} holds {there}{under}, but {shown!r} has a different type: write "
+            f"{self._describe(kinds)}, but {shown!r} has a different type: write "
             f"{forms}, or pass --type {type_} to store it anyway (applications may fail to read "
             "it)"
         )

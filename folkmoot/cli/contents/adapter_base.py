@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 import attrs
 
 from folkmoot.api.stored_values import StoredCodec
-from folkmoot.cli.common.encoding import typed_values
+from folkmoot.cli.common.encoding import check_write_codec, typed_values
 from folkmoot.cli.common.values import SAMPLES, Type, TypedValues
 from folkmoot.core.errors import ResourceTypeError, UsageError
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN
@@ -109,6 +109,12 @@ class Adapter(ABC):
         return await typed_values(
             self.cluster, self.type_name, self.name, samples, codec, self.timeout_s
         )
+
+    async def values_for_write(self, explicit: str | None) -> TypedValues:
+        """Like `values`, but reject a codec that contradicts the record."""
+        values = await self.values(explicit)
+        await check_write_codec(self.cluster, self.name, explicit, self.timeout_s)
+        return values
 
     def encode(self, values: TypedValues, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
         """Prepare to write the user's input. Return its bytes, and a warning or ""."""

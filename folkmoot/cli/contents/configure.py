@@ -30,7 +30,17 @@ def _is_none(text: str) -> bool:
 
 
 def _age(text: str) -> float | None:
-    return None if _is_none(text) else parse_duration(text)
+    try:
+        return None if _is_none(text) else parse_duration(text)
+    except ValueError as error:
+        raise ValueError(f"{error}, or none for no limit") from None
+
+
+def _rate(text: str) -> int:
+    try:
+        return _integer(text)
+    except ValueError as error:
+        raise ValueError(f"{error}; give the period separately, as in rate=100 per=1m") from None
 
 
 def _bounds(text: str) -> tuple[int | None, ...] | None:
@@ -45,7 +55,7 @@ PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
     "counter": {"bounds": _bounds},
     "lock": {"lock_delay": parse_duration},
     "queue": {"size": _integer, "attempts": _integer},
-    "rate_limiter": {"rate": _integer, "per": parse_duration, "burst": _integer},
+    "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": _integer},
     "semaphore": {"permits": _integer},
     "topic": {"count": _integer, "bytes": parse_size, "age": _age},
 }

@@ -117,6 +117,8 @@ def set_(
     there are none, it is a string. Write objects as JSON. A value of a different type is
     rejected unless you pass --type. A new resource is a map unless you pass --kind.
 
+    Without --ttl or --expires-at, any expiry that the key had is removed.
+
     \b
     folkmoot set greetings me hello
     folkmoot set stock apples 3 --type int
@@ -133,7 +135,7 @@ def set_(
         data, doubt = typed, ""
         if not raw:
             present = await target.replaced(key)
-            values = (await target.values(codec)).instead_of(key, present)
+            values = (await target.values_for_write(codec)).instead_of(key, present)
             data, doubt = target.encode(values, typed, type_)
         revision = await target.set(key, data, WriteFlags(**flags))
         options.applied = "yes"
@@ -183,7 +185,7 @@ def add(
 
     async def use(target: Adapter) -> None:
         key, typed = target.split_addition(words)
-        values = await target.values(codec)
+        values = await target.values_for_write(codec)
         data, doubt = (b"", "") if typed is None else target.encode(values, typed, type_)
         text = NAME(key.decode(errors="surrogateescape"))
         result = await target.add(text, data, values.codec, WriteFlags(**flags))

@@ -142,7 +142,9 @@ def toml_members(source: Source) -> Iterator[Member]:
     try:
         document = _without_dates(tomllib.loads(text + "\n"))
     except (ValueError, RecursionError) as error:
-        raise UsageError(f"invalid TOML: {error}") from None
+        raise UsageError(
+            f"invalid TOML: {error}; the file must be an export, or a JSON or TOML object"
+        ) from None
     lines: dict[str, int] = {}  # tomllib reports no positions for valid input
     for number, line in enumerate(text.split("\n"), 1):
         if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):

@@ -35,6 +35,11 @@ class Spool:
             first = self.line_of(section, entry.key)
             raise UsageError(f"this repeats the entry on line {first}: remove one") from None
 
+    def contains(self, section: int, key: str) -> bool:
+        """Return whether a section has this key."""
+        query = "SELECT 1 FROM entries WHERE section = ? AND key = ?"
+        return self._execute(query, (section, key.encode())).fetchone() is not None
+
     def line_of(self, section: int, key: str) -> int:
         """Return the line of a stored entry."""
         query = "SELECT line FROM entries WHERE section = ? AND key = ?"

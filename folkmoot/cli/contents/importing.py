@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ from folkmoot.cli.contents.adapter_base import Adapter, Record
 from folkmoot.cli.contents.export_format import MARK, VERSION, Section, check_fields
 from folkmoot.cli.contents.import_source import LineError, Member, Source
 from folkmoot.cli.contents.import_spool import Spool
+from folkmoot.cli.contents.import_types import check_types
 from folkmoot.core.errors import ResourceTypeError, UsageError
 from folkmoot.primitives.maps.map_entries import RawEntry
 from folkmoot.primitives.values.json_form import to_form
@@ -22,7 +24,7 @@ async def plain_section(target: Adapter, codec: str | None) -> Section:
     """Describe the target of a plain JSON or TOML object."""
     if target.fields != ("key", "value"):
         raise ResourceTypeError(f"{target} has no keys with values: import an object into a map")
-    encoding = (await target.values(codec)).codec
+    encoding = (await target.values_for_write(codec)).codec
     record = None if encoding == "bytes" else encoding
     return Section(target.name, type(target), record, encoding, is_codec_explicit=bool(codec))
 
@@ -132,6 +134,12 @@ class Import:
             except UsageError as error:
                 raise LineError(section.line, error) from None
 
+    async def check_types(self, cluster: Cluster, timeout_s: float) -> None:
+        """Compare the types of the file's values with those of the stored values."""
+        for number, section in enumerate(self.sections):
+            target = section.adapter(cluster, section.name, timeout_s)
+            await check_types(target, section.encoding, self._spool, number)
+
     async def write(
         self, cluster: Cluster, timeout_s: float, on_progress: Callable[[int], None]
     ) -> None:
@@ -162,9 +170,15 @@ async def _check_target(
 
     require("type", info.type_name, section.adapter.type_name)
     target = section.adapter(cluster, section.name, timeout_s)
-    require("settings", await target.settings(), section.settings)
+    if (settings := await target.settings()) != section.settings:  # only counters have any
+        bounds = _bounds(section.settings)
+        raise UsageError(
+            f"{target} has bounds {_bounds(settings)}, but the import has {bounds}: run "
+            f"`folkmoot configure {shlex.quote(section.name)} bounds={bounds}` first, or import "
+            "under another name"
+        )
     is_opaque = section.codec is None and section.encoding == "bytes"
-    if first is None or is_opaque or not (stored := await target.samples(1)):
+    if first is None or is_opaque or not ((stored := await target.samples(1)) or info.codec):
         return
     # Without a record, trust --codec, and recognize what an interrupted import has written.
     if info.codec or not (section.is_codec_explicit or stored == [first.data]):
@@ -175,3 +189,7 @@ async def _check_target(
                 f"{target} may hold JSON or msgpack, and the import has {section.encoding}: "
                 "record its codec with `folkmoot codec NAME CODEC`"
             ) from None
+
+
+def _bounds(settings: Record) -> str:
+    return f"{settings.get('low', 'none')},{settings.get('high', 'none')}"

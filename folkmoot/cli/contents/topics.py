@@ -37,6 +37,7 @@ def pub(
     objects as JSON. Use --type to choose another type.
     """
     from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.encoding import check_write_codec
 
     typed = value_of(message)
 
@@ -45,6 +46,7 @@ def pub(
         content: object = typed
         doubt = ""
         if not raw:
+            await check_write_codec(cluster, topic, codec, options.timeout)
             values = await _values_of(cluster, target, options, codec)
             content = values.parse(typed, type_)
             doubt = "" if type_ or values.known else values.doubt(typed, content)

@@ -86,6 +86,7 @@ def export(
 )
 @kind_option
 @codec_option
+@click.option("--any-type", is_flag=True, help="Let a plain object change the types of values.")
 @click.option("--dry-run", is_flag=True, help="Validate and list the contents without writing.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.pass_obj
@@ -94,6 +95,7 @@ def import_(
     into: str | None,
     kind: str | None,
     codec: str | None,
+    any_type: bool,
     dry_run: bool,
     file: str,
 ) -> int:
@@ -143,15 +145,17 @@ def import_(
             else:
                 is_json = head[0] == "{" or file.lower().endswith((".json", ".jsonl"))
                 job.read_object(targets[0], (json_members if is_json else toml_members)(source))
-        return _apply(options, job, dry_run)
+        return _apply(options, job, dry_run, checks_types=bool(targets) and not any_type)
 
 
-def _apply(options: Options, job: Import, dry_run: bool) -> int:
+def _apply(options: Options, job: Import, dry_run: bool, *, checks_types: bool) -> int:
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
 
     async def use(cluster: Cluster) -> int:
         await job.check(cluster, options.timeout)
+        if checks_types:
+            await job.check_types(cluster, options.timeout)
         if dry_run:
             options.notice("dry run: the file is valid, and nothing was written")
         else:

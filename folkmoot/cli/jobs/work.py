@@ -167,8 +167,8 @@ def work(
     unchanged, other values as JSON. Exit code 0 acknowledges the item. Otherwise it is
     redelivered, possibly to another worker.
 
-    With --timeout, the worker exits after that long without an item. Items are decoded as
-    msgpack, the library default, unless you pass --codec.
+    With --timeout, the worker exits after that long without an item. Items are decoded with
+    --codec, else the recorded codec, else msgpack.
     """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:

@@ -9,6 +9,7 @@ timeout scope (performance: what decides).
 
 from __future__ import annotations
 
+import functools
 import math
 from collections.abc import Callable
 from typing import (
@@ -25,6 +26,7 @@ from typing import (
 import anyio
 
 from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import (
     ClosedError,
@@ -225,6 +227,8 @@ class Call(Awaited, Command, Generic[R]):
             raise
         if self.note is not None:
             self._warn()
+        if self.target.codec.unchecked:
+            _check_explicit_codec(self.target)
         return value
 
     def abandon(self) -> None:
@@ -258,6 +262,25 @@ class Call(Awaited, Command, Generic[R]):
         if note and asked and self.target.note != note:
             self.target.note = note
             warn(note)
+
+
+def _check_explicit_codec(target: Target) -> None:
+    codec = target.codec
+    explicit, codec.unchecked = codec.unchecked, ""
+    if codec.record not in ("", explicit):
+        _log_codec_conflict(target.type_name, target.name, explicit, codec.record)
+
+
+@functools.lru_cache(maxsize=1024)  # once, even if each write uses a new handle
+def _log_codec_conflict(type_name: str, name: str, explicit: str, record: str) -> None:
+    loggers.client.warning(
+        "%s %r: codec %s differs from the recorded codec, %s, so other clients may misread the "
+        "value; use the recorded codec, or correct the record with `folkmoot codec`",
+        type_name,
+        name,
+        explicit,
+        record,
+    )
 
 
 class _Shedding:

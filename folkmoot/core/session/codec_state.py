@@ -24,13 +24,27 @@ class Encoding(NamedTuple):
 class CodecState:
     """Shared by all proxies of a resource handle."""
 
-    __slots__ = ("declared", "followed", "hint", "index", "is_settled", "is_supported", "pending")
+    __slots__ = (
+        "declared",
+        "followed",
+        "hint",
+        "index",
+        "is_settled",
+        "is_supported",
+        "pending",
+        "record",
+        "unchecked",
+    )
 
     def __init__(self) -> None:
         self.is_supported = False
         """Whether the resource's type has a record, and the connected server accepts claims."""
         self.followed = DEFAULT_CODEC
         """The codec of proxies that were not given one."""
+        self.record = ""
+        """The record as last seen. Empty if there is none."""
+        self.unchecked = ""
+        """An explicit codec that encoded a value, to compare with the record after the write."""
         self.index = 0
         """The log index at which the record was last seen."""
         self.hint = ""
@@ -48,3 +62,4 @@ class CodecState:
             raise RemoteProtocolError(f"a codec record must be a string, not {record!r:.40}")
         if index >= self.index:
             self.followed, self.index, self.hint = followed(record), index, ""
+            self.record = record

@@ -176,9 +176,9 @@ class _Keys:
     def removal(self, call: Call) -> None:
         key, output = call.arg(0), call.output
         match call.name:
-            case "delete" | "cut" if output is None:
+            case "delete" | "cut" | "cut_leaf" if output is None:
                 self._add(call, key, _see, None)
-            case "delete":
+            case "delete" | "cut_leaf":
                 version = call.arg(1, ANY_VERSION)
                 seen = PRESENT if version == ANY_VERSION else Entry(version=version)
                 self._add(call, key, _remove, seen)

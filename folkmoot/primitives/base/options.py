@@ -9,7 +9,7 @@ from typing import Protocol, TypedDict, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
-from folkmoot.core.types import Consistency, Duration, seconds
+from folkmoot.core.types import EXPIRES_AT_MIN_S, Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
 
 _UNIX_MAX_S = 253_402_387_200
@@ -68,17 +68,17 @@ def time_to_live(ttl: Duration | None, expires_at: Timestamp | None = None) -> i
 
 
 def _unix_ms(expires_at: object) -> int:
-    unix_s = math.nan
+    unix_s, least_s = math.nan, EXPIRES_AT_MIN_S
     if isinstance(expires_at, DateTime):
         if expires_at.utcoffset() is None:
             raise UsageError(f"expires_at={expires_at!r} has no time zone: pass an aware datetime")
-        unix_s = max(expires_at.timestamp(), 0)
+        unix_s, least_s = max(expires_at.timestamp(), 0), 0
     elif isinstance(expires_at, Real) and not isinstance(expires_at, bool):
         with suppress(OverflowError):
             unix_s = float(expires_at)
-    if not 0 <= unix_s <= _UNIX_MAX_S:
+    if not least_s <= unix_s <= _UNIX_MAX_S:
         raise UsageError(
-            f"expires_at={expires_at!r}: expected a Unix time in seconds or an aware datetime; "
-            "for a duration, use ttl="
+            f"expires_at={expires_at!r}: expected a Unix time in seconds (at least "
+            f"{EXPIRES_AT_MIN_S:,}) or an aware datetime; for a duration, use ttl="
         )
     return round(unix_s * 1000)

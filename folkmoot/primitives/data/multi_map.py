@@ -17,6 +17,7 @@ from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
 from folkmoot.primitives.maps._mapped import Mapped
+from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
@@ -260,6 +261,7 @@ def _with_digest(pair: str, essence: bytes) -> str:
 
 def _checked(key: object) -> str:
     """Return the key. Raises UsageError where it cannot be one."""
+    key = plain_key(key)
     if not isinstance(key, str) or _BETWEEN in key:
         raise UsageError(f"key {key!r}: expected a string without '\\0'")
     return str.__str__(key)  # an enum member would format as its name

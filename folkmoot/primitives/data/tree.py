@@ -21,7 +21,7 @@ from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_listing import EVENTS
 from folkmoot.primitives.maps.map_machine import MINE, NOBODY
-from folkmoot.primitives.maps.map_types import Entry
+from folkmoot.primitives.maps.map_types import Entry, plain_key
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Encoded
 from folkmoot.primitives.watching.callbacks import Watchable
@@ -76,7 +76,8 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         Raises:
             ConditionFailed: The parent is missing, or is owned by a session.
         """
-        data = self._map._values.encode(_checked(path), value)  # noqa: SLF001 - of the same kit
+        path = _checked(path)
+        data = self._map._values.encode(path, value)  # noqa: SLF001 - of the same kit
         owner = MINE if owned else NOBODY
         if parents:
             revision = await self._grow_with_parents(path, data, owner, options)
@@ -296,6 +297,7 @@ class _Children:
 
 def _checked(path: object) -> str:
     """Return the path. Raises UsageError where it cannot be one."""
+    path = plain_key(path)
     if path == "/":
         raise UsageError('path "/": the root is not a node; list its children with children()')
     if not isinstance(path, str) or path[:1] != "/" or "" in path.split("/")[1:]:

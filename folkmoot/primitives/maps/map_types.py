@@ -5,7 +5,8 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-from typing import Generic, Literal, TypeVar
+from enum import Enum
+from typing import Any, Generic, Literal, TypeVar
 
 import attrs
 
@@ -69,13 +70,22 @@ class Deleted(Generic[V]):
     revision: int
 
 
+def plain_key(key: Any) -> Any:
+    """Return an enum member's string value, and any other key unchanged."""
+    if not isinstance(key, Enum) or isinstance(key, str):
+        return key
+    if not isinstance(key.value, str):
+        raise UsageError(f"key {key!r}: keys are str, so use an enum with string values")
+    return key.value
+
+
 @attrs.frozen
 class Range:
     """A selection of keys: those with `prefix`, from `start` (inclusive) to `stop` (exclusive)."""
 
-    prefix: str = ""
-    start: str = ""
-    stop: str | None = None
+    prefix: str = attrs.field(default="", converter=plain_key)
+    start: str = attrs.field(default="", converter=plain_key)
+    stop: str | None = attrs.field(default=None, converter=plain_key)
 
     @classmethod
     def of_key(cls, key: str) -> Range:

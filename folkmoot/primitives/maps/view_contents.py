@@ -14,6 +14,7 @@ from typing import Any, Generic, TypeVar, overload
 import attrs
 
 from folkmoot.core.util.immutability import is_flat, is_immutable
+from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.values.encoding import DecodeError, Values
 
 V = TypeVar("V")
@@ -91,7 +92,7 @@ class Contents:
 
 class _Keys(Contents):
     def __contains__(self, key: object) -> bool:
-        return key in self._state.items
+        return (key if type(key) is str else plain_key(key)) in self._state.items
 
     def __iter__(self) -> Iterator[str]:
         return iter(sorted(self._state.items))
@@ -105,7 +106,12 @@ class MapContents(_Keys, Mapping[str, V]):
 
     def __getitem__(self, key: str) -> V:
         items = self._state.items
-        value = items[key]
+        try:
+            value = items[key]
+        except KeyError:
+            if (key := plain_key(key)) not in items:
+                raise
+            value = items[key]
         return value.read(items, key) if type(value) is Encoded else value  # type: ignore[no-any-return]
 
     @overload
@@ -124,6 +130,8 @@ class MapContents(_Keys, Mapping[str, V]):
         """
         items = self._state.items
         value = items.get(key, default)
+        if value is default and type(key) is not str:
+            value = items.get(key := plain_key(key), default)
         return value.read(items, key) if type(value) is Encoded else value
 
     def items(self) -> ItemsView[str, V]:
@@ -170,7 +178,7 @@ class SetContents(_Keys, Set[str]):
         Args:
             other: The elements to look for.
         """
-        return self._state.items.keys().isdisjoint(other)
+        return self._state.items.keys().isdisjoint(map(plain_key, other))
 
     @classmethod
     def _from_iterable(cls, elements: Iterable[D]) -> frozenset[D]:

@@ -32,6 +32,7 @@ from folkmoot.core.errors import (
     BadCommand,
     ClosedError,
     ConditionFailed,
+    ConfigError,
     FolkmootError,
     GrantLost,
     NotHeld,
@@ -43,7 +44,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.claim_states import GRANTED
-from folkmoot.core.types import Duration, integer, seconds
+from folkmoot.core.types import Duration, integer, plain_scalar, seconds
 from folkmoot.primitives.base.acquire import Acquisition, reentry_error
 from folkmoot.primitives.base.claim import Claim, ClaimKind
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -168,7 +169,10 @@ class Topic(Proxy, Generic[V]):
         """Return what a topic is made with that retains so much (None: the default)."""
         age_ms = None if age is None else round(seconds(age, "age") * 1000)
         fields = {"count": count, "bytes": bytes, "age_ms": age_ms}
-        config = {name: value for name, value in fields.items() if value is not None}
+        config = {name: plain_scalar(value) for name, value in fields.items() if value is not None}
+        for name, value in config.items():
+            if type(value) is not int:
+                raise ConfigError(f"topic {name}={value!r}: expected an integer without a unit")
         TopicMachine(config)
         return config
 

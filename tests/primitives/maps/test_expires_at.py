@@ -7,9 +7,16 @@ import pytest
 
 import folkmoot
 from folkmoot.core.state import entry_frame
+from folkmoot.primitives.base import options
 from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries
 from folkmoot.testing import simulate
+
+
+@pytest.fixture(autouse=True)
+def accept_virtual_times(monkeypatch):
+    """Simulated wall time starts in 1970. `test_input_checks.py` tests the real minimum."""
+    monkeypatch.setattr(options, "EXPIRES_AT_MIN_S", 0)
 
 
 def simulated(test):
