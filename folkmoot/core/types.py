@@ -19,9 +19,6 @@ Duration = float | datetime.timedelta
 DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""
 
-EXPIRES_AT_MIN_S = 1_000_000_000
-"""September 2001. A smaller number is probably a duration, or a date such as 20270101."""
-
 
 def plain_scalar(value: Any) -> Any:
     """Convert a NumPy scalar or a subclass of str, int or float. Return anything else as it is."""

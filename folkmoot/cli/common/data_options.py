@@ -13,7 +13,6 @@ import click
 from folkmoot.cli.common.argument_types import NAME, SECONDS, bytes_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import VERBATIM, Options
-from folkmoot.core.types import EXPIRES_AT_MIN_S
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
@@ -31,6 +30,8 @@ def _unix_time(
 ) -> float | None:
     if text is None:
         return None
+    from folkmoot.primitives.base.options import EXPIRES_AT_MIN_S
+
     with suppress(ValueError, OverflowError):
         try:
             unix_s = float(text)

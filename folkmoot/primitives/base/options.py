@@ -9,9 +9,11 @@ from typing import Protocol, TypedDict, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
-from folkmoot.core.types import EXPIRES_AT_MIN_S, Consistency, Duration, seconds
+from folkmoot.core.types import Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
 
+EXPIRES_AT_MIN_S = 1_000_000_000
+"""September 2001. A smaller number is probably a duration, or a date such as 20270101."""
 _UNIX_MAX_S = 253_402_387_200
 """The end of the year 9999 in any time zone. A larger number is probably in milliseconds."""
 

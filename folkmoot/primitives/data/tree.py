@@ -17,6 +17,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
 from folkmoot.core.types import Consistency, integer
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.settings import requires_upgrade
 from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_listing import EVENTS
@@ -146,22 +147,36 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         return True
 
     async def delete(
-        self, path: str, *, recursive: bool = False, **options: Unpack[WriteOptions]
+        self,
+        path: str,
+        *,
+        recursive: bool = False,
+        if_version: int | None = None,
+        **options: Unpack[WriteOptions],
     ) -> int:
         """Delete a node.
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
             recursive: Also delete its descendants.
+            if_version: The version that the node must have. Not allowed with `recursive`.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The number of nodes deleted.
 
         Raises:
-            ConditionFailed: The node has children and `recursive` is false.
+            ConditionFailed: The node has children and `recursive` is false, or `if_version` does
+                not match.
         """
-        found = await self._write(TreeMachine.cut, _checked(path), recursive, **options)
+        if if_version is None:
+            found = await self._write(TreeMachine.cut, _checked(path), recursive, **options)
+        elif recursive:
+            raise UsageError(f"delete({path!r}): pass recursive= or if_version=, not both")
+        else:
+            version = integer(if_version, "if_version", 1)
+            with requires_upgrade("delete(if_version=)"):
+                found = await self._write(TreeMachine.cut_leaf, _checked(path), version, **options)
         revision, count = found or (0, 0)
         self._revision = max(self._revision, revision)
         return count

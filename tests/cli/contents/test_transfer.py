@@ -142,7 +142,7 @@ def test_conflicts_with_existing_resources_are_rejected(shell, application):
     shell("codec m none")
     assert "JSON or msgpack" in shell("import -", 2, export_of(MAP, ENTRY))
     assert "with type counter" in shell("import - --into c", 2, export_of(MAP, ENTRY))
-    assert "with settings" in shell(
+    assert "has bounds 0,5" in shell(
         "import -", 2, export_of('{"resource": "c", "type": "counter"}')
     )
 

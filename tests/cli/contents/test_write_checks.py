@@ -80,7 +80,7 @@ def test_an_import_with_other_bounds_suggests_configure(shell):
     shell("configure c bounds=0,5")
     error = shell("import -", 2, exported)
     assert "bounds 0,5" in error
-    shell(error.split("`")[1].removeprefix("folkmoot "))
+    shell(error.split("`")[1].partition("folkmoot ")[2])
     shell("import -", stdin=exported)
 
 

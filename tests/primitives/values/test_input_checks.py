@@ -103,3 +103,15 @@ async def test_json_rejects_mixed_dict_keys_clearly(app, other):
 async def test_a_topic_size_must_be_a_number(app, other):
     with pytest.raises(folkmoot.ConfigError, match="bytes='1MB': expected an integer"):
         await app.topic("t").configure(bytes="1MB")
+
+
+@two_clients
+async def test_a_tree_delete_checks_the_version(app, other):
+    tree = app.tree("t")
+    await tree.create("/a", 1)
+    version = (await tree.entry("/a")).version
+    with pytest.raises(folkmoot.ConditionFailed):
+        await tree.delete("/a", if_version=version + 1)
+    with pytest.raises(UsageError, match="not both"):
+        await tree.delete("/a", if_version=version, recursive=True)
+    assert await tree.delete("/a", if_version=version) == 1
