@@ -601,6 +601,7 @@ class Cluster:
             cron: A cron expression.
             every: An interval in seconds, as an alternative to `cron`.
             timezone: The IANA name or `tzinfo` of the zone in which `cron` is evaluated.
+                The default is UTC, not the local zone.
 
         Raises:
             UsageError: Both `cron` and `every` are given, or one is invalid.

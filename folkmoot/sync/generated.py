@@ -3382,21 +3382,32 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
         """
         return self._run(lambda: self._async.set(path, value, if_version=if_version, **options))
 
-    def delete(self, path: str, *, recursive: bool = False, **options: Unpack[WriteOptions]) -> int:
+    def delete(
+        self,
+        path: str,
+        *,
+        recursive: bool = False,
+        if_version: int | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int:
         """Delete a node.
 
         Args:
             path: An absolute path such as `"/a/b"`, without a trailing slash.
             recursive: Also delete its descendants.
+            if_version: The version that the node must have. Not allowed with `recursive`.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The number of nodes deleted.
 
         Raises:
-            ConditionFailed: The node has children and `recursive` is false.
+            ConditionFailed: The node has children and `recursive` is false, or `if_version` does
+                not match.
         """
-        return self._run(lambda: self._async.delete(path, recursive=recursive, **options))
+        return self._run(
+            lambda: self._async.delete(path, recursive=recursive, if_version=if_version, **options)
+        )
 
     def get(self, path: str, **options: Unpack[ReadOptions]) -> V | None:
         """Return a node's value, or `None` if the node does not exist.
@@ -4212,6 +4223,7 @@ class Cluster(ClusterBase):
             cron: A cron expression.
             every: An interval in seconds, as an alternative to `cron`.
             timezone: The IANA name or `tzinfo` of the zone in which `cron` is evaluated.
+                The default is UTC, not the local zone.
 
         Raises:
             UsageError: Both `cron` and `every` are given, or one is invalid.
