@@ -13,12 +13,14 @@ snapshot format are those of earlier releases.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Annotated, Any
 
 from folkmoot.core.errors import BadCommand, ConfigError
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, operates, query
+from folkmoot.core.state.signature import Count
 
 Changes = Mapping[str, Any]
+CHANGES_MAX = 16
 _SETTINGS = "folkmoot.settings"
 
 
@@ -37,7 +39,9 @@ class ConfigurableMachine(Machine):
 
     @command
     @operates
-    def folkmoot_configure(self, context: Context, changes: dict[str, object]) -> dict[str, int]:
+    def folkmoot_configure(
+        self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
+    ) -> dict[str, int]:
         """Change some settings, keep all of them until deletion, and return them."""
         if changes:
             self.folkmoot_reconfigure(context, changes)

@@ -70,6 +70,7 @@ from folkmoot.primitives.maps.map_types import (
     MapSnapshot,
     Range,
     check_key,
+    plain_key,
 )
 from folkmoot.primitives.maps.map_watch import MapChange, MapSource
 from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
@@ -196,7 +197,8 @@ class Map(Proxy, Watchable, Generic[V]):
                 the key.
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
-        data = self._values.encode(self._key(key), value)
+        key = self._key(key)
+        data = self._values.encode(key, value)
         args = key, data, time_to_live(ttl, expires_at), wanted
         if owned:
             return await self._change(MapMachine.set, *args, MINE, **options)
@@ -226,7 +228,8 @@ class Map(Proxy, Watchable, Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded. The write is still applied.
         """
-        data = self._values.encode(self._key(key), value)
+        key = self._key(key)
+        data = self._values.encode(key, value)
         args = (key, data, time_to_live(ttl, expires_at))
         try:
             revision, before = await self._write(MapMachine.get_and_set, *args, **options)
@@ -260,7 +263,8 @@ class Map(Proxy, Watchable, Generic[V]):
         Returns:
             The revision of the change, or `None` if the key exists.
         """
-        data = self._values.encode(self._key(key), value)
+        key = self._key(key)
+        data = self._values.encode(key, value)
         args = key, data, time_to_live(ttl, expires_at)
         if owned:
             return await self._try(MapMachine.create, *args, MINE, **options)
@@ -289,7 +293,8 @@ class Map(Proxy, Watchable, Generic[V]):
         Returns:
             The revision of the change, or `None` if the key is absent or has another value.
         """
-        data, ttl_ms = self._values.encode(self._key(key), value), time_to_live(ttl, expires_at)
+        key = self._key(key)
+        data, ttl_ms = self._values.encode(key, value), time_to_live(ttl, expires_at)
         if if_value is _UNSET:
             return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
 
@@ -523,7 +528,8 @@ class Map(Proxy, Watchable, Generic[V]):
         """Do what `modify` says, where the function cannot be called here: it is a thread's."""
         left = Deadline(timeout)
         attempts = integer(attempts, "attempts", 1)
-        async with turn(self._resource, self._key(key), left):
+        key = self._key(key)
+        async with turn(self._resource, key, left):
             for failures in range(1, attempts + 1):
                 begun = anyio.current_time()
                 found, _ = await self._read(MapMachine.entry, key, timeout=left.seconds())
@@ -606,8 +612,8 @@ class Map(Proxy, Watchable, Generic[V]):
         """
         if isinstance(keys, str):
             raise UsageError(f"get_many({keys!r}): give a list of keys, or use get()")
-        wanted = [self._key(key) for key in keys]
-        found, _ = await self._read(MapMachine.get_many, wanted, **options)
+        wanted = list(keys)
+        found, _ = await self._read(MapMachine.get_many, [*map(self._key, wanted)], **options)
         return {
             key: self._values.decode_among(key, data)
             for key, data in zip(wanted, found, strict=True)
@@ -840,6 +846,7 @@ class Map(Proxy, Watchable, Generic[V]):
     def _key(self, key: str) -> str:
         bytes_max = self._client.limits.key_bytes_max
         if type(key) is not str or 4 * len(key) > bytes_max:  # a character takes 4 bytes at most
+            key = plain_key(key)
             check_key(key, bytes_max, f"{self!r}")
         return key
 

@@ -179,6 +179,11 @@ class Values(Generic[V]):
             others = ""
             if self.name in ("msgpack", "json"):
                 others = "; to store other types, pass type= or codec="
+            if self._codecs.follows and not self._state.index:
+                others += (
+                    "; msgpack is assumed until the recorded codec is known, so pass "
+                    'codec="json" if the resource uses JSON'
+                )
             raise UsageError(f"{self._at(key)}: {what}{others}") from error
         if type(data) is not bytes:
             made = type(data).__name__
@@ -190,6 +195,8 @@ class Values(Generic[V]):
             )
         if not self._state.is_settled:
             self._announce(self._state.followed, data)
+        if self._codecs.record and self._codecs.record != self._state.record:
+            self._state.unchecked = self._codecs.record
         return data
 
     def decode(self, key: str, data: bytes) -> V:
@@ -448,9 +455,15 @@ def _cannot_merge(stored: bytes, data: bytes) -> NoReturn:
 
 def _to_json(value: object) -> bytes:
     # Sorted keys: equal values are equal bytes, which replace(if_value=) compares.
-    text = json.dumps(
-        value, ensure_ascii=False, allow_nan=False, sort_keys=True, default=json_default
-    )
+    try:
+        text = json.dumps(
+            value, ensure_ascii=False, allow_nan=False, sort_keys=True, default=json_default
+        )
+    except TypeError as error:
+        _, is_unsortable, types = str(error).partition("not supported between instances of ")
+        if not is_unsortable:
+            raise
+        raise TypeError(f"dict keys must be all strings or all numbers, not {types}") from None
     return text.encode()
 
 
