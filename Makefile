@@ -46,8 +46,9 @@ test-long: $(STAMP) ## run all other tests: real processes, faults, hundreds of 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
 
-verify: $(STAMP) ## lint, format check, type check, dependency audit
-	@failed=; for check in "ruff check ." "ruff format --check ." mypy "python -m tests.audit"; do \
+verify: $(STAMP) ## lint, format check, type check, import rules, dependency audit
+	@failed=; for check in "ruff check ." "ruff format --check ." mypy \
+	    "lint-imports --no-cache" "python -m tests.audit"; do \
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }
 

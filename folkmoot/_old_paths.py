@@ -50,6 +50,7 @@ _MOVES = {
         "admission answer_frame client_output:output client_turns:backlog clients command_gate "
         "connection gatekeeper:access_control read_queue session_delivery"
     ),
+    (".core.snapshot", ".core.budget"): ("compaction_room:compaction_estimate"),
     (".core.state", ".core.state"): ("together:transactions machine_context:context"),
     (".core.state", ".core.state.access"): ("policy policy_commands authorizer quotas"),
     (".primitives", ".primitives.base"): (

@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from folkmoot._old_paths import NEW_PATHS
+
 ROOT = Path(__file__).parent.parent
 PURE_PACKAGES = tuple(
     f"folkmoot.core.{name}"
@@ -122,6 +124,17 @@ def faults(module: str, source: str) -> list[str]:
 
 def test_pure_modules_are_pure() -> None:
     assert [fault for module, text in SOURCES.items() for fault in faults(module, text)] == []
+
+
+def test_the_package_imports_no_old_path() -> None:
+    """import-linter and mypy cannot follow an import through an old path."""
+    found = [
+        f"{module}:{line}"
+        for module, source in SOURCES.items()
+        for line, name in imports(ast.parse(source))
+        if name in NEW_PATHS or name.rpartition(".")[0] in NEW_PATHS
+    ]
+    assert found == []
 
 
 def test_no_named_module_is_missing() -> None:

@@ -11,7 +11,7 @@ May import `core.client`, `core.session`, `core.state`, the core's helper packag
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 from folkmoot._old_paths import moved_submodule
 from folkmoot.core.state.machine import Machine
@@ -77,8 +77,10 @@ def proxy_name(type_name: str) -> str:
     return "".join(part.capitalize() for part in type_name.split("_"))
 
 
-def __getattr__(name: str) -> Any:
-    return moved_submodule(__name__, name)
+if not TYPE_CHECKING:  # a type checker would otherwise accept any name
+
+    def __getattr__(name: str) -> object:
+        return moved_submodule(__name__, name)
 
 
 __all__ = ["BUILTIN_MACHINES"]

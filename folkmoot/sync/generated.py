@@ -18,31 +18,14 @@ from folkmoot.core.client.stats import ClientStats
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import Duration
-from folkmoot.primitives import barrier as _barrier
-from folkmoot.primitives import counter as _counter
-from folkmoot.primitives import counter_map as _counter_map
-from folkmoot.primitives import double_barrier as _double_barrier
-from folkmoot.primitives import election as _election
-from folkmoot.primitives import group as _group
-from folkmoot.primitives import id_generator as _id_generator
-from folkmoot.primitives import latch as _latch
-from folkmoot.primitives import list as _list
-from folkmoot.primitives import lock as _lock
-from folkmoot.primitives import map as _map
-from folkmoot.primitives import multi_map as _multi_map
-from folkmoot.primitives import queue as _queue
-from folkmoot.primitives import rate_limiter as _rate_limiter
-from folkmoot.primitives import read_write_lock as _read_write_lock
-from folkmoot.primitives import registry as _registry
-from folkmoot.primitives import schedule as _schedule
-from folkmoot.primitives import semaphore as _semaphore
-from folkmoot.primitives import set as _set
-from folkmoot.primitives import sorted_map as _sorted_map
-from folkmoot.primitives import topic as _topic
-from folkmoot.primitives import tree as _tree
-from folkmoot.primitives import value as _value
 from folkmoot.primitives.base.grant_proxy import HeldChange, HeldDescription
 from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.coordination import barrier as _barrier
+from folkmoot.primitives.coordination import double_barrier as _double_barrier
+from folkmoot.primitives.coordination import election as _election
+from folkmoot.primitives.coordination import group as _group
+from folkmoot.primitives.coordination import latch as _latch
+from folkmoot.primitives.coordination import registry as _registry
 from folkmoot.primitives.coordination.barrier import BarrierChange, BarrierDescription
 from folkmoot.primitives.coordination.double_barrier import (
     DoubleBarrierChange,
@@ -57,13 +40,30 @@ from folkmoot.primitives.coordination.election import (
 )
 from folkmoot.primitives.coordination.latch import LatchChange, LatchDescription
 from folkmoot.primitives.coordination.registry import Instance
+from folkmoot.primitives.data import counter as _counter
+from folkmoot.primitives.data import id_generator as _id_generator
+from folkmoot.primitives.data import list as _list
+from folkmoot.primitives.data import multi_map as _multi_map
+from folkmoot.primitives.data import set as _set
+from folkmoot.primitives.data import tree as _tree
+from folkmoot.primitives.data import value as _value
 from folkmoot.primitives.data.counter import CounterChange, CounterDescription, Reading
 from folkmoot.primitives.data.list import ListChange, ListDescription
+from folkmoot.primitives.locking import lock as _lock
+from folkmoot.primitives.locking import rate_limiter as _rate_limiter
+from folkmoot.primitives.locking import read_write_lock as _read_write_lock
+from folkmoot.primitives.locking import semaphore as _semaphore
 from folkmoot.primitives.locking.lock import LockChange, LockDescription
+from folkmoot.primitives.maps import counter_map as _counter_map
+from folkmoot.primitives.maps import map as _map
+from folkmoot.primitives.maps import sorted_map as _sorted_map
 from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
 from folkmoot.primitives.maps.map_types import Entry, MapDescription, MapSnapshot
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES
+from folkmoot.primitives.messaging import queue as _queue
+from folkmoot.primitives.messaging import schedule as _schedule
+from folkmoot.primitives.messaging import topic as _topic
 from folkmoot.primitives.messaging.queue import QueueDescription, QueueItem
 from folkmoot.primitives.messaging.schedule import ScheduleDescription
 from folkmoot.primitives.messaging.topic import Message, TopicDescription, TopicItem, TopicRetention

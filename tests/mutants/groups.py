@@ -61,7 +61,7 @@ _GROUPS = (
     ),
     Group(
         "sessions",
-        _files("folkmoot/core/state/", "sessions events session_end"),
+        _files("folkmoot/core/state/", "sessions events session_end session_state"),
         _files("tests/core/state/test_", "session* leaving snapshot_freeze unacknowledged_bytes"),
     ),
     Group(

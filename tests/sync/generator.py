@@ -211,10 +211,9 @@ class Writer:
             "",
             f"from typing import {', '.join(sorted(self.typing))}",
             "from collections.abc import Awaitable, Callable, Iterable, Mapping",
-            "from folkmoot import cluster as _cluster",
             *(
-                f"from folkmoot.primitives import {one.type_name} as _{one.type_name}"
-                for one in BUILTIN_MACHINES
+                f"from {package} import {name} as _{name}"
+                for package, _, name in (home.rpartition(".") for home in CLASSES.values())
             ),
         ]
         for home in sorted(set(self.imports.values())):

@@ -7,4 +7,11 @@ import sys
 def test_the_plugin_imports_little():
     code = "import sys, folkmoot.testing.plugin; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-    assert len([name for name in modules if name.startswith("folkmoot")]) <= 5
+    assert {name for name in modules if name.startswith("folkmoot")} == {
+        "folkmoot",
+        "folkmoot._old_paths",
+        "folkmoot.core",
+        "folkmoot.core.version",
+        "folkmoot.testing",
+        "folkmoot.testing.plugin",
+    }

@@ -33,7 +33,7 @@ def test_a_member_that_is_not_reached_is_told_of_ever_more_seldom(
 
 
 class Refusing:
-    """A greeting that finds that the other is no member."""
+    """A handshake that finds that the other is no member."""
 
     def check_certificate(self, *_: object) -> None:
         pass
@@ -46,7 +46,7 @@ class Refusing:
 async def test_who_is_no_member_any_more_closes_its_link_and_nothing_else() -> None:
     """Reproduces a removed server that came back, and ended those that reached it first."""
     peers = Peers(None, random.Random(1), 1.0, lambda node_id, told: None, lambda: None, {})  # type: ignore[arg-type]
-    peers.greeting = Refusing()  # type: ignore[assignment]
+    peers.peer_handshake = Refusing()  # type: ignore[assignment]
     link = PeerLink(peers, NodeId(3), "h:1")
     with pytest.raises(RemoteProtocolError, match="has been removed"):
         link.on_frames(SimpleNamespace(identity=None), [(FrameType.WELCOME, 0, b"")])
