@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import logging
 import os
 import signal
 import socket
+import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from statistics import median
 from typing import Any, NamedTuple
 
@@ -24,13 +24,19 @@ import psutil
 import folkmoot
 from benchmarks.herd import Herd
 from benchmarks.processes import rss_mib
+from benchmarks.vitals import ClientVitals, server_figures
 from benchmarks.workloads import VALUE, drive
 from folkmoot.api.url import addresses_of
-from folkmoot.cli.common.members import look
+from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.transport.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
+BUSY_LOOP = """
+import os, sys
+while os.getppid() == int(sys.argv[1]):
+    sum(range(100_000))
+"""
 STALLED_WATCHER = """
 import folkmoot, folkmoot.sync, sys
 with folkmoot.sync.open(sys.argv[1]) as cluster, cluster.map("data").watch() as changes:
@@ -58,6 +64,8 @@ class Bench:
         self.cluster, self.stack, self.scale = cluster, stack, scale
         self.clients: list[folkmoot.Cluster] = []
         self.memory_mib = 0.0
+        self.vitals = ClientVitals(self.clients)
+        stack.enter_context(self.vitals.recording())
 
     def scaled(self, count: int) -> int:
         return max(1, round(count * self.scale))
@@ -73,15 +81,22 @@ class Bench:
         return max(int(one.status["term"]) for one in view.members if one.status)
 
     def note_memory(self) -> None:
-        pids = (self.cluster.server(number).pid for number in (1, 2, 3))
+        pids = (server.pid for server in self.cluster.servers if server.running)
         self.memory_mib = max(self.memory_mib, *map(rss_mib, pids))
 
-    async def health(self, first_term: int) -> list[Figure]:
+    async def server_metrics(self) -> list[dict[str, Any]]:
+        running = [one.member.client_address for one in self.cluster.servers if one.running]
+        return [await ask(address, "metrics", timeout_s=10) for address in running]
+
+    async def health(self, first_term: int, elections_max: int | None = 0) -> list[Figure]:
         self.note_memory()
+        clients, servers = self.vitals.figures(), server_figures(await self.server_metrics())
         return [
-            Figure("elections", await self.term() - first_term, 0),
+            Figure("elections", await self.term() - first_term, elections_max),
             Figure("sessions lost", sum(one.stats().sessions_lost for one in self.clients), 0),
             Figure("most memory of a server, MiB", self.memory_mib, MEMORY_MIB_MAX),
+            *(Figure(f"clients: {name}", value) for name, value in clients.items()),
+            *(Figure(f"servers: {name}", value) for name, value in servers.items()),
         ]
 
 
@@ -121,6 +136,7 @@ async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
 
     capacity = len(await drive(write, 64, bench.scaled(8))) / bench.scaled(8)
     outcomes.clear()
+    bench.vitals.reset()
     flood = asyncio.create_task(offer(write, 2 * capacity, seconds))
     await asyncio.sleep(seconds)
     relieved, during = time.monotonic(), outcomes.copy()
@@ -156,6 +172,27 @@ async def herd(bench: Bench) -> list[Figure]:
             Figure("seconds until all are served again", time.monotonic() - killed, 30),
             Figure("sessions lost", len(many.lost) - lost_before),
         ]
+
+
+async def tls_herd(bench: Bench) -> list[Figure]:
+    """The leader of 600 TLS clients is killed"""
+    maps = [await bench.map() for _ in range(bench.scaled(600))]
+    await asyncio.sleep(bench.scaled(10))  # clients move to the leader
+    leader, term = await bench.cluster.wait_ready(30), await bench.term()
+    dead = bench.cluster.addresses[leader - 1]
+    affected = sum(one.stats().server == dead for one in bench.clients)
+    bench.vitals.reset()
+    bench.cluster.server(leader).kill()
+    killed = time.monotonic()
+    async with asyncio.timeout(60):
+        await asyncio.gather(*(one.get("key") for one in maps))
+    served_s = time.monotonic() - killed
+    await asyncio.sleep(2 * folkmoot.ClientConfig().session_timeout_s)  # late expiries count too
+    return [
+        Figure("clients connected to the leader", affected),
+        Figure("seconds until all are served again", served_s, 30),
+        *await bench.health(term, elections_max=None),
+    ]
 
 
 async def stalled_watcher(bench: Bench) -> list[Figure]:
@@ -244,12 +281,12 @@ async def reconnects(bench: Bench) -> list[Figure]:
 
 
 TRIALS: dict[str, Callable[[Bench], Coroutine[Any, Any, list[Figure]]]] = {
-    one.__name__: one for one in (overload, crowd, herd, stalled_watcher, reconnects)
+    one.__name__: one for one in (overload, crowd, herd, tls_herd, stalled_watcher, reconnects)
 }
 
 
 async def measure(name: str, scale: float) -> list[Figure]:
-    with local_cluster(port=0) as cluster:
+    with local_cluster(port=0, tls=TRIALS[name] is tls_herd) as cluster:
         cluster.start()
         await cluster.wait_ready(30)
         async with AsyncExitStack() as stack:
@@ -260,18 +297,30 @@ async def measure(name: str, scale: float) -> list[Figure]:
             return figures
 
 
+@contextmanager
+def busy_loops(count: int) -> Iterator[None]:
+    """Run processes that compete for the CPU. They also exit if this process is killed."""
+    with ExitStack() as stack:
+        for _ in range(count):
+            command = sys.executable, "-c", BUSY_LOOP, str(os.getpid())
+            stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
+        yield
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.load", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=TRIALS, default=TRIALS)
     parser.add_argument("--scale", type=float, default=1.0, help="of counts and times")
+    parser.add_argument("--busy-loops", type=int, default=0, help="competing processes to run")
     given, missed = parser.parse_args(), 0
     raise_limit()
-    logging.disable(logging.WARNING)  # a thousand clients would each tell of every outage
     print("| trial | figure | measured | at most |\n|---|---|--:|--:|", flush=True)
     for name in given.only:
         title = TRIALS[name].__doc__
         print(f"{title} ...", file=sys.stderr)
-        for figure in asyncio.run(measure(name, given.scale)):
+        with busy_loops(given.busy_loops):
+            figures = asyncio.run(measure(name, given.scale))
+        for figure in figures:
             value = f"{figure.value:,.1f}".removesuffix(".0") + ("" if figure.is_met else " MISSED")
             most = "" if figure.most is None else figure.most
             print(f"| {title} | {figure.name} | {value} | {most} |", flush=True)
