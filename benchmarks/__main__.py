@@ -1,136 +1,195 @@
-"""`python -m benchmarks`: Folkmoot beside etcd and ZooKeeper, in one run, as ratios.
+"""Compare Folkmoot with etcd and ZooKeeper on this host (Linux only).
 
-Three server processes of each system with fsync on, their clients in processes of their own, all on
-this machine. The systems take turns within each workload (peer, Folkmoot, peer, ...), because
-absolute figures move with the machine from minute to minute while ratios of things run next to one
-another hold. Prints one table of medians and ratios and writes everything to benchmarks/results/.
+Each system runs three servers with fsync on. The systems alternate within each workload, because
+host speed varies. Results are printed as they finish and saved in benchmarks/results/.
 """
 
 from __future__ import annotations
 
 import argparse
+import logging
+import math
 import os
-import shutil
+import platform
+import signal
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import operations, report
+from benchmarks import connections, operations, publish, report, sessions
+from benchmarks.processes import busy_percent, processor_name
+from benchmarks.report import Results
 from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, client_run
+from benchmarks.workloads import WARM_UP_S
+from folkmoot.transport.descriptors import raise_limit
 
-WORKLOADS = ["W1", "W2", "W3", "R1", "R1l", "R2", "R2l", "L1", "L2", "E1a", "E1b"]
-LEASE_TWIN = {"R1l": "R1", "R2l": "R2"}
-"""A lease read of Folkmoot is compared with the peer's own default read."""
-
-
-def measure(
-    systems: list[System], workloads: list[str], seconds: float, repeats: int
-) -> list[dict[str, Any]]:
-    """Every workload on every system, in turns."""
-    rows = []
-    total = repeats * sum(_has(system, workload) for workload in workloads for system in systems)
-    for workload in workloads:
-        for repeat in range(repeats):
-            for system in systems:
-                if not _has(system, workload):
-                    continue
-                row = one(system, workload, seconds, repeat)
-                rows.append(row)
-                shown = (
-                    row.get("error") or f"{row['rate']:>10,.0f}/s  p50 {row.get('p50_ms', '-')} ms"
-                )
-                print(
-                    f"[{len(rows)}/{total}] {workload:4} {system.name:16} {shown}", file=sys.stderr
-                )
-    return rows
+TRIALS = {
+    "memory": operations.memory,
+    "failover": operations.failover,
+    "sessions": sessions.measure,
+}
+"""Measurements that need a new cluster."""
 
 
-def _has(system: System, workload: str) -> bool:
-    """Whether the system has what the workload asks for."""
+def supports(system: System, workload: str) -> bool:
     if isinstance(system, FolkmootSingle):
-        return workload not in {"W3", "E1a", "E1b"}  # those need two clients
-    return workload not in LEASE_TWIN or isinstance(system, Folkmoot)
+        return workload not in {"W3", "E1a", "E1b", *connections.WORKLOADS, *TRIALS}
+    return workload != "sessions" or isinstance(system, Folkmoot)
 
 
-def one(system: System, workload: str, seconds: float, repeat: int) -> dict[str, Any]:
-    row: dict[str, Any] = {"system": system.name, "workload": workload, "repeat": repeat}
-    before = system.processes.cpu_s()
+def measure(system: System, workload: str, seconds: float) -> dict[str, Any]:
+    """Run one round of a workload."""
+    if workload in connections.WORKLOADS:
+        return connections.measure(system, workload, seconds)
+    if not isinstance(system, Folkmoot | FolkmootSingle):
+        workload = workload.removesuffix("l")  # peers have no lease reads, so use their default
+    leader, address = system.leader(), system.address()
+    before = system.cpu_by_role(leader)
+    result = client_run(system.name, address, workload, seconds, 2 if workload == "W3" else 1)
+    used = {role: now - before[role] for role, now in system.cpu_by_role(leader).items()}
+    used["client"] = result.pop("cpu_s")
+    # These CPU times include the warm-up, so estimate its operations too.
+    count = result["count"] * (1 if workload == "E1b" else 1 + WARM_UP_S / seconds)
+    return result | {f"{role}_us": round(spent / count * 1e6, 1) for role, spent in used.items()}
+
+
+def record(
+    results: Results, system: System, workload: str, repeat: int, step: Callable[[], dict[str, Any]]
+) -> bool:
+    """Run a step, save its result or error, and return whether it succeeded."""
     try:
-        result = client_run(
-            system.name, system.address(), workload, seconds, 2 if workload == "W3" else 1
-        )
-    except Exception as error:  # a system that cannot do it is a finding, not the end of the run
-        return {**row, "error": str(error)}
-    result["server_cpu_s"] = round(system.processes.cpu_s() - before, 3)
-    if result["count"]:
-        # The CPU of the warm-up is in it too, so the operations of the warm-up are counted in.
-        whole = result["count"] * (seconds + 0.5) / seconds
-        result["cpu_us_per_op"] = round((result["server_cpu_s"] + result["cpu_s"]) / whole * 1e6, 1)
-    return {**row, **result}
+        row = step()
+    except Exception as error:
+        row = {"error": f"{type(error).__name__}: {error}"}
+    shown = ", ".join(f"{key} {value}" for key, value in row.items())
+    print(f"  {workload} #{repeat + 1} {system.name}: {shown}", file=sys.stderr, flush=True)
+    results.rows.append({"system": system.name, "workload": workload, "repeat": repeat, **row})
+    return "error" not in row
+
+
+def preload(system: System) -> dict[str, Any]:
+    system.start()
+    system.leader()
+    return client_run(system.name, system.address(), "preload", 0.0)
+
+
+def run_workloads(results: Results, systems: list[System], workloads: list[str]) -> None:
+    seconds, repeats = results.settings["seconds"], results.settings["repeats"]
+    turns = {name: [one for one in systems if supports(one, name)] for name in workloads}
+
+    def skip(system: System, names: list[str]) -> None:
+        for name in names:
+            turns[name] = [one for one in turns[name] if one is not system]
+
+    for system in systems:
+        many = [name for name in connections.WORKLOADS if system in turns.get(name, [])]
+        if many and (reason := system.prepare_connections_client()):
+            print(f"skipping {system.name} in {', '.join(many)}: {reason}", file=sys.stderr)
+            skip(system, many)
+        is_needed = any(system in turn for turn in turns.values())
+        if is_needed and not record(results, system, "preload", 0, partial(preload, system)):
+            system.processes.kill_all()
+            skip(system, workloads)
+    print(report.HEADER, flush=True)
+    for name, turn in turns.items():
+        for repeat in range(repeats):
+            for system in reversed(turn) if repeat % 2 else turn:
+                record(results, system, name, repeat, partial(measure, system, name, seconds))
+        print(*report.workload_lines(results, name), sep="\n", flush=True)
+    for system in systems:
+        system.processes.kill_all()
+
+
+def run_trial(results: Results, systems: list[System], name: str) -> None:
+    # Election timeouts are random, so failover needs several rounds.
+    for repeat in range(results.settings["repeats"] if name == "failover" else 1):
+        for system in systems:
+            if supports(system, name):
+                record(results, system, name, repeat, partial(TRIALS[name], system))
+                system.processes.kill_all()
+    print("\n" + report.trial_table(results, name), flush=True)
+
+
+def parse_arguments() -> argparse.Namespace:
+    titles = report.WORKLOADS | report.TRIALS
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks",
+        description=__doc__,
+        epilog="rows:\n" + "\n".join(f"  {name:9} {title}" for name, title in titles.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("--only", nargs="+", choices=list(titles), metavar="ROW", help="default: all rows")
+    add("--systems", nargs="+", choices=list(SYSTEMS), help="default: all that are installed")
+    add("--seconds", type=float, default=2.0, help="length of a round, after the warm-up")
+    add("--repeats", type=int, default=3, help="number of rounds")
+    add("--no-operations", action="store_true", help=f"skip {', '.join(TRIALS)}")
+    add("--data", type=Path, help="directory for the servers' data; use a real disk")
+    add("--publish", action="store_true", help="measure the rows in the docs and rewrite them")
+    arguments = parser.parse_args()
+    if not 0 < arguments.seconds < math.inf or arguments.repeats < 1:
+        parser.error("--seconds and --repeats must be positive")
+    if arguments.data and not arguments.data.is_dir():
+        parser.error(f"--data {arguments.data} is not a directory; create it first")
+    if arguments.publish:
+        if arguments.only or arguments.systems or arguments.no_operations:
+            parser.error("--publish selects its own rows and systems; remove the other selection")
+        if reason := publish.missing():
+            parser.error(f"cannot publish: {reason}")
+        arguments.only, arguments.systems = publish.ROWS, publish.SYSTEMS
+    skipped = TRIALS if arguments.no_operations else ()
+    arguments.only = [name for name in arguments.only or titles if name not in skipped]
+    return arguments
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument(
-        "--only", nargs="*", default=WORKLOADS, choices=WORKLOADS, metavar="W", help="workloads"
-    )
-    parser.add_argument(
-        "--systems", nargs="*", default=list(SYSTEMS), choices=list(SYSTEMS), metavar="NAME"
-    )
-    parser.add_argument(
-        "--seconds", type=float, default=4.0, help="of each run, after a warm-up of 0.5 s"
-    )
-    parser.add_argument("--repeats", type=int, default=3)
-    parser.add_argument(
-        "--no-operations",
-        action="store_true",
-        help="leave out start-up, failover, idle CPU, memory",
-    )
-    parser.add_argument(
-        "--data",
-        help="where the servers keep their data (a real disk; default: a temporary directory)",
-    )
-    arguments = parser.parse_args()
-    for name in arguments.systems:
-        if why := SYSTEMS[name].missing():
-            print(f"left out: {name}: {why}", file=sys.stderr)
-    names = [name for name in arguments.systems if not SYSTEMS[name].missing()]
-    base = Path(tempfile.mkdtemp(prefix="folkmoot-bench-", dir=arguments.data))
-    systems = [
-        SYSTEMS[name](base / name)
-        for name in sorted(names, key=lambda name: name.startswith("folkmoot"))
-    ]
-    started = time.monotonic()
-    try:
-        rows: list[dict[str, Any]] = []
-        facts: list[dict[str, Any]] = []
-        if not arguments.no_operations:
-            served = [system for system in systems if not isinstance(system, FolkmootSingle)]
-            facts = operations.measure(served, arguments.repeats)
-        for system in systems:
-            system.start()
-        for system in systems:
-            client_run(system.name, system.address(), "preload", 0.0)
-        rows = measure(systems, arguments.only, arguments.seconds, arguments.repeats)
-    finally:
-        for system in systems:
-            system.stop()
-        shutil.rmtree(base, ignore_errors=True)
-    settings = {
-        "seconds": arguments.seconds,
-        "repeats": arguments.repeats,
-        "cores": os.cpu_count(),
-        "python": sys.version.split()[0],
-        "versions": {system.name: system.version for system in systems},
-        "settings": {system.name: system.settings for system in systems},
-        "took_s": round(time.monotonic() - started),
-    }
-    print(report.table(rows, facts, settings))
-    print(f"kept in {report.keep(rows, facts, settings)}")
-    return 1 if any("error" in row for row in rows if row["system"] == "folkmoot") else 0
+    arguments = parse_arguments()
+    raise_limit()
+    logging.getLogger("folkmoot").setLevel(logging.ERROR)  # the trials cause outages on purpose
+    with ExitStack() as stack:
+        directory = tempfile.TemporaryDirectory(prefix="folkmoot-bench-", dir=arguments.data)
+        base = Path(stack.enter_context(directory))
+        systems = []
+        for name in dict.fromkeys(arguments.systems or SYSTEMS):
+            if reason := SYSTEMS[name].missing():
+                print(f"skipping {name}: {reason}", file=sys.stderr)
+            else:
+                systems.append(SYSTEMS[name](base / name))
+                stack.callback(systems[-1].processes.kill_all)
+        settings = {
+            "date": time.strftime("%Y-%m-%d", time.gmtime()),
+            "seconds": arguments.seconds,
+            "repeats": arguments.repeats,
+            "cores": len(os.sched_getaffinity(0)),
+            "processor": processor_name(),
+            "busy_percent": busy_percent(),
+            "python": platform.python_version(),
+            "uvloop": connections.LOOP_OPTIONS["use_uvloop"],
+            "versions": {system.name: system.version for system in systems},
+            "settings": {system.name: system.settings for system in systems},
+        }
+        results = Results(settings, [])
+        stack.callback(report.keep, results)
+        print(report.conditions(results) + "\n", flush=True)
+        if workloads := [name for name in arguments.only if name not in TRIALS]:
+            run_workloads(results, systems, workloads)
+        for name in arguments.only:
+            if name in TRIALS:
+                run_trial(results, systems, name)
+    if arguments.publish:
+        publish.write(results)
+    return int(any("error" in row for row in results.rows if row["system"] == "folkmoot"))
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        sys.exit(main())
+    except* KeyboardInterrupt:
+        print("interrupted; all servers are stopped", file=sys.stderr)
+    sys.exit(130)

@@ -2,7 +2,8 @@
 
 Each row has three new servers with fsync. Processor time is the leader's own, so it holds although
 clients and followers share its cores here. The cache of the log is made small: it has a bound of
-its own, and would be counted as the cost of whatever is written first.
+its own, and would be counted as the cost of whatever is written first. `python -m benchmarks`
+measures reads, writes and sessions.
 """
 
 from __future__ import annotations
@@ -21,8 +22,6 @@ from benchmarks.processes import cpu_s, rss_mib
 from benchmarks.workloads import VALUE
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.transport.descriptors import raise_limit
-
-IDLE_S = 10
 
 
 class Trial:
@@ -46,16 +45,6 @@ class Trial:
         data = (await self._client()).map("data")
         await _repeat(lambda number: data.set(f"key/{number:012}", value), count, tasks)
 
-    async def reads(self, count: int, tasks: int = 64) -> None:
-        data = (await self._client()).map("data")
-        await data.set("key", VALUE)
-        await _repeat(lambda _: data.get("key"), count, tasks)
-
-    async def writers(self, count: int) -> None:
-        maps = [(await self._client()).map("data") for _ in range(64)]
-        self.begin()
-        await _repeat(lambda number: maps[number % 64].set("key", VALUE), count, 64)
-
     async def locks(self, count: int) -> None:
         one = await self._client()
         self.held = [await one.lock(f"lock/{number}").acquire() for number in range(count)]
@@ -64,15 +53,6 @@ class Trial:
         data = (await self._client()).map("data")
         for number in range(count):
             await self._stack.enter_async_context(data.watch(key=f"key/{number}"))
-
-    async def sessions(self, count: int) -> None:
-        for _ in range(count):
-            await self._client()
-
-    async def idle(self, count: int) -> None:
-        await self.sessions(count // IDLE_S)
-        self.begin()
-        await asyncio.sleep(IDLE_S)
 
     async def events(self, count: int) -> None:
         maps = [(await self._client()).map("data") for _ in range(100)]
@@ -98,16 +78,9 @@ MEMORY: dict[str, Row] = {
     "key with 10,000 bytes": (partial(Trial.keys, value=100 * VALUE), 30_000),
     "held lock": (Trial.locks, 10_000),
     "watch of a key": (Trial.watches, 10_000),
-    "connected session": (Trial.sessions, 1000),
 }
 TIME: dict[str, Row] = {
-    "write, one at a time": (partial(Trial.keys, tasks=1), 5000),
-    "write, of 64 clients at a time": (Trial.writers, 30_000),
-    "write, of 64 tasks of one client": (Trial.keys, 100_000),
-    "read, one at a time": (partial(Trial.reads, tasks=1), 5000),
-    "read, of 64 tasks of one client": (Trial.reads, 100_000),
     "event, to one of 100 clients": (Trial.events, 50_000),
-    "second of an idle session": (Trial.idle, 10_000),
 }
 
 
@@ -149,8 +122,7 @@ async def main(scale: float) -> None:
     print("|---|--:|--:|--:|")
     for name, row in TIME.items():
         _, each_s, per_s, _ = await measure(row, scale)
-        rate = "" if row[0] is Trial.idle else _round(per_s)
-        cells = f"{_round(1e6 * each_s)} | {_round(0.5 / max(each_s, 1e-6))} | {rate}"
+        cells = f"{_round(1e6 * each_s)} | {_round(0.5 / max(each_s, 1e-6))} | {_round(per_s)}"
         print(f"| {name} | {cells} |", flush=True)
 
 

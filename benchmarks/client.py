@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
 import time
 from collections.abc import Callable
 from typing import Any
@@ -33,6 +32,9 @@ class FolkmootAdapter:
 
     async def put(self, key: str, value: bytes) -> None:
         await self.map.set(key, value)
+
+    async def create(self, keys: list[str], value: bytes) -> None:
+        await asyncio.gather(*(self.put(key, value) for key in keys))
 
     async def get(self, key: str) -> None:
         await self.map.get(key)
@@ -83,6 +85,10 @@ class EtcdAdapter:
 
     async def put(self, key: str, value: bytes) -> None:
         await self.client.put(key.encode(), value)
+
+    async def create(self, keys: list[str], value: bytes) -> None:
+        puts = [self.client.transactions.put(key.encode(), value) for key in keys]
+        await self.client.transaction(compare=[], success=puts, failure=[])
 
     async def get(self, key: str) -> None:
         await self.client.get(key.encode())
@@ -145,6 +151,14 @@ class ZooKeeperAdapter:
         result = await self._call(self.client.set_async(path, value))
         if not result.successful():
             await self._call(self.client.create_async(path, value))
+
+    async def create(self, keys: list[str], value: bytes) -> None:
+        transaction = self.client.transaction()
+        for key in keys:
+            transaction.create(f"/bench/{key}", value)
+        for result in await self.loop.run_in_executor(self.pool, transaction.commit):
+            if isinstance(result, Exception):
+                raise result
 
     async def get(self, key: str) -> None:
         path = f"/bench/{key}"
@@ -239,11 +253,12 @@ async def work(arguments: argparse.Namespace) -> dict[str, Any]:
 
     if arguments.workload == "preload":
         await workloads.preload(connect, arguments.keys)
-        return {"rate": 0.0, "count": arguments.keys}
+        return {"keys": arguments.keys}
+    await (await connect()).close()  # so that imports do not count as CPU time
     await asyncio.sleep(max(0.0, arguments.go_at - time.monotonic()))
-    before = sum(os.times()[:2])
+    before = time.process_time()
     result: dict[str, Any] = await workloads.run(connect, arguments.workload, arguments.seconds)
-    result["cpu_s"] = round(sum(os.times()[:2]) - before, 3)
+    result["cpu_s"] = round(time.process_time() - before, 3)
     return result
 
 

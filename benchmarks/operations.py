@@ -6,7 +6,6 @@ Start-up, idle CPU, memory, and the gap after the leader is killed.
 from __future__ import annotations
 
 import asyncio
-import sys
 import time
 from typing import Any
 
@@ -91,34 +90,25 @@ def _addresses(system: System, without: int | None = None) -> list[str]:
     """
     if system.name == "folkmoot":
         return [system.address()]
-    stride = 2 if system.name == "etcd" else 3
-    return [f"127.0.0.1:{system.ports[stride * node]}" for node in range(NODES) if node != without]
+    return [system.server_address(node) for node in range(NODES) if node != without]
 
 
-def measure(systems: list[System], repeats: int) -> list[dict[str, Any]]:
-    """Facts of every system, in turns."""
-    facts = []
-    for repeat in range(repeats):
-        for system in systems:
-            fact: dict[str, Any] = {"system": system.name, "repeat": repeat}
-            try:
-                _one(system, fact)
-            except Exception as error:
-                fact["error"] = f"{type(error).__name__}: {error}"
-            finally:
-                system.stop()
-            facts.append(fact)
-            print(f"[operations {repeat + 1}/{repeats}] {fact}", file=sys.stderr)
-    return facts
-
-
-def _one(system: System, fact: dict[str, Any]) -> None:
+def memory(system: System) -> dict[str, float]:
     system.start()
-    fact["first_write_s"] = round(asyncio.run(_until_write(system, _addresses(system), 60.0)), 3)
-    time.sleep(2.0)
-    fact["idle_percent"] = system.processes.idle_percent(4.0)
-    fact["rss_idle_mib"] = max(system.processes.rss_mib())
+    system.leader()
+    time.sleep(1.0)
+    idle = {
+        "idle_percent": system.processes.idle_percent(3.0),
+        "rss_idle_mib": max(system.processes.rss_mib()),
+    }
     client_run(system.name, system.address(), "preload", 0.0, keys=100_000)
-    fact["rss_100k_keys_mib"] = max(system.processes.rss_mib())
+    return idle | {"rss_100k_keys_mib": max(system.processes.rss_mib())}
+
+
+def failover(system: System) -> dict[str, float]:
+    system.start()
+    first_write_s = asyncio.run(_until_write(system, _addresses(system), 60.0))
+    time.sleep(2.0)  # the third server may still be starting
     leader = system.leader()
-    fact["failover_s"] = round(asyncio.run(_gap(system, _addresses(system, leader), leader)), 3)
+    failover_s = asyncio.run(_gap(system, _addresses(system, leader), leader))
+    return {"first_write_s": round(first_write_s, 3), "failover_s": round(failover_s, 3)}

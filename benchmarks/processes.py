@@ -6,9 +6,14 @@ Ended by their own ids only.
 from __future__ import annotations
 
 import os
+import platform
+import re
 import socket
 import subprocess
+import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 HOST = "127.0.0.1"
@@ -28,6 +33,28 @@ def free_ports(count: int) -> list[int]:
             one.close()
 
 
+def supervised(command: list[str]) -> list[str]:
+    """Wrap a command so that it cannot outlive the calling thread, even after SIGKILL."""
+    wrapper = Path(__file__).with_name("child.py")
+    return [sys.executable, "-IS", str(wrapper), str(os.getpid()), *command]
+
+
+@contextmanager
+def client_process(command: list[str]) -> Iterator[subprocess.Popen[str]]:
+    """Start a process with piped input and output, and kill it at the end of the block."""
+    with subprocess.Popen(
+        supervised(command),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+    ) as child:
+        try:
+            yield child
+        finally:
+            child.kill()
+
+
 class Processes:
     """A few children, by number."""
 
@@ -39,7 +66,7 @@ class Processes:
     def start(self, number: int, command: list[str], env: dict[str, str] | None = None) -> None:
         with (self._logs / f"{number}.log").open("ab") as log:
             self.children[number] = subprocess.Popen(
-                command,
+                supervised(command),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -52,6 +79,10 @@ class Processes:
         child = self.children.pop(number)
         child.kill()
         child.wait()
+
+    def kill_all(self) -> None:
+        for number in list(self.children):
+            self.kill(number)
 
     def stop(self) -> None:
         for child in self.children.values():
@@ -84,6 +115,22 @@ class Processes:
 def cpu_s(pid: int) -> float:
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / _TICKS
+
+
+def processor_name() -> str:
+    found = re.search(r"model name\s*: (.+)", Path("/proc/cpuinfo").read_text())
+    return found[1] if found else platform.machine()
+
+
+def busy_percent(seconds: float = 0.5) -> int:
+    """Sample how busy the host's cores are."""
+
+    def idle_s() -> float:
+        return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
+
+    before = idle_s()
+    time.sleep(seconds)
+    return max(0, round(100 * (1 - (idle_s() - before) / seconds)))
 
 
 def rss_mib(pid: int) -> float:

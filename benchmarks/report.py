@@ -1,95 +1,147 @@
-"""The table of a benchmark run, and the file that keeps all of it."""
+"""The results of a benchmark run, and their tables."""
 
 from __future__ import annotations
 
 import json
-import statistics
 import time
+from dataclasses import asdict, dataclass
 from pathlib import Path
+from statistics import median
 from typing import Any
 
 RESULTS = Path(__file__).parent / "results"
-FACTS = {
-    "first_write_s": "three empty nodes to first write, s",
-    "failover_s": "leader kill -9 to next write, s",
-    "idle_percent": "idle CPU per node, % of a core",
-    "rss_idle_mib": "resident memory idle, MiB",
-    "rss_100k_keys_mib": "resident memory after 100,000 keys, MiB",
+WORKLOADS = {
+    "C64w": "64 connections: write",
+    "C64r": "64 connections: read",
+    "C64l": "64 connections: lock and release",
+    "C500w": "500 connections: write",
+    "W1": "Sequential write",
+    "R1": "Sequential read",
+    "L1": "Sequential lock and release",
+    "E1a": "Write to watcher",
+    "W2": "64 tasks, one client: write",
+    "R2": "64 tasks, one client: read",
+    "W3": "256 tasks, two clients: write",
+    "R1l": "Sequential lease read",
+    "R2l": "64 tasks, one client: lease read",
+    "L2": "32 tasks, one lock: hand-off",
+    "E1b": "Events to 100 watchers",
 }
+TRIALS = {
+    "memory": "Server memory and idle CPU",
+    "failover": "Startup and failover",
+    "sessions": "Cost of a session",
+}
+FACTS = {
+    "first_write_s": "Start to first write, s",
+    "failover_s": "Leader killed to next write, s",
+    "idle_percent": "Idle CPU per server, % of a core",
+    "rss_idle_mib": "Largest server when idle, MiB",
+    "rss_100k_keys_mib": "Largest server with 100,000 keys, MiB",
+    "session_bytes": "Leader memory per session, bytes",
+    "keep_alive_us": "Leader CPU per keep-alive, µs",
+    "reconnect_us": "Server CPU to reconnect and write once, µs",
+    "recovery_s": "Leader killed until every client's write returns, s",
+    "failed_writes": "Writes that failed in that failover",
+}
+NAMES = {
+    "folkmoot": "Folkmoot",
+    "folkmoot-single": "Embedded",
+    "etcd": "etcd",
+    "zookeeper": "ZooKeeper",
+}
+HEADER = (
+    "| Workload | System | Ops/s | Folkmoot ÷ peer (range) | p50, ms | p99, ms "
+    "| CPU µs/op: leader / follower / client |\n|---|---|--:|--:|--:|--:|--:|"
+)
 
 
-def medians(rows: list[dict[str, Any]], system: str, workload: str, key: str) -> float | None:
-    values = [
-        row[key]
-        for row in rows
-        if row["system"] == system and row["workload"] == workload and key in row
-    ]
-    return statistics.median(values) if values else None
+@dataclass
+class Results:
+    """One row for each system, workload and round. A failed round has an `error` and no figures."""
+
+    settings: dict[str, Any]
+    rows: list[dict[str, Any]]
+
+    def systems(self, workload: str) -> list[str]:
+        measured = {row["system"] for row in self.rows if row["workload"] == workload}
+        return [name for name in NAMES if name in measured]
+
+    def rounds(self, system: str, workload: str, key: str) -> dict[int, Any]:
+        return {
+            row["repeat"]: row[key]
+            for row in self.rows
+            if (row["system"], row["workload"]) == (system, workload) and key in row
+        }
+
+    def median(self, system: str, workload: str, key: str) -> float:
+        return float(median(self.rounds(system, workload, key).values()))
+
+    def ratios(self, peer: str, workload: str) -> list[float]:
+        """Folkmoot's rate divided by the peer's, in each round that both completed."""
+        ours, theirs = (self.rounds(name, workload, "rate") for name in ("folkmoot", peer))
+        return [rate / theirs[repeat] for repeat, rate in ours.items() if theirs.get(repeat)]
+
+    def cell(self, system: str, workload: str, key: str) -> str:
+        if self.rounds(system, workload, key):
+            return figure(self.median(system, workload, key))
+        return "failed" if self.rounds(system, workload, "error") else "-"
+
+    def save(self, path: Path) -> None:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(json.dumps(asdict(self), indent=1) + "\n")
+
+    @classmethod
+    def load(cls, path: Path) -> Results:
+        return cls(**json.loads(path.read_text()))
 
 
-def _cell(value: float | None, digits: int = 0) -> str:
-    return "-" if value is None else f"{value:,.{digits}f}"
+def figure(value: float, digits: int = 3) -> str:
+    """Round to significant digits, without an exponent."""
+    return f"{float(f'{value:.{digits}g}'):,.12g}"
 
 
-def table(rows: list[dict[str, Any]], facts: list[dict[str, Any]], settings: dict[str, Any]) -> str:
-    """Medians of every workload, and the ratio of Folkmoot's to each peer's."""
-    systems = list(settings["versions"])
-    peers = [system for system in systems if not system.startswith("folkmoot")]
-    versions = ", ".join(f"{name} {version}" for name, version in settings["versions"].items())
-    titles = ["workload", *(f"{name} /s | p50 / p99 ms" for name in systems), "us CPU/op"]
-    titles += [f"x {peer}" for peer in peers]
-    lines = [
-        f"medians of {settings['repeats']} runs of {settings['seconds']} s, "
-        f"{settings['cores']} cores, Python {settings['python']}; {versions}",
-        "",
-        "| " + " | ".join(titles) + " |",
-        "|---" * (2 * len(systems) + len(peers) + 2) + "|",
-    ]
-    for workload in dict.fromkeys(row["workload"] for row in rows):
-        cells = []
-        for system in systems:
-            rate = medians(rows, system, workload, "rate")
-            p50, p99 = (medians(rows, system, workload, key) for key in ("p50_ms", "p99_ms"))
-            cells += [_cell(rate), f"{_cell(p50, 2)} / {_cell(p99, 2)}"]
-        own = medians(rows, "folkmoot", workload, "rate")
-        cells.append(_cell(medians(rows, "folkmoot", workload, "cpu_us_per_op"), 1))
-        for peer in peers:
-            key = "p50_ms" if workload == "E1a" else "rate"
-            mine = medians(rows, "folkmoot", workload, key) if key != "rate" else own
-            theirs = medians(rows, peer, workload.removesuffix("l"), key)
-            cells.append("-" if not mine or not theirs else f"{mine / theirs:.2f}")
-        lines.append(f"| {workload} | " + " | ".join(cells) + " |")
-    lines += _facts(facts, systems, peers)
-    return "\n".join(lines)
+def line(*cells: str) -> str:
+    return "| " + " | ".join(cells) + " |"
 
 
-def _facts(facts: list[dict[str, Any]], systems: list[str], peers: list[str]) -> list[str]:
-    if not facts:
-        return []
-    lines = [
-        "",
-        "| | " + " | ".join(systems) + " | " + " | ".join(f"x {peer}" for peer in peers) + " |",
-    ]
-    lines.append("|---" * (1 + len(systems) + len(peers)) + "|")
-    for key, title in FACTS.items():
-        found = {}
-        for system in systems:
-            values = [fact[key] for fact in facts if fact["system"] == system and key in fact]
-            found[system] = statistics.median(values) if values else None
-        cells = [_cell(found[system], 2) for system in systems]
-        own = found.get("folkmoot")
-        cells += [
-            "-" if not own or not found[peer] else f"{own / found[peer]:.2f}" for peer in peers
-        ]
-        lines.append(f"| {title} | " + " | ".join(cells) + " |")
+def conditions(results: Results) -> str:
+    settings = results.settings
+    versions = ", ".join(f"{NAMES[name]} {number}" for name, number in settings["versions"].items())
+    return (
+        f"Measured on {settings['date']}: {versions}, Python {settings['python']} "
+        f"{'with' if settings['uvloop'] else 'without'} uvloop.\n"
+        f"Host: {settings['cores']} cores ({settings['processor']}), "
+        f"{settings['busy_percent']}% busy before the run. "
+        f"Rounds: {settings['repeats']} of {settings['seconds']:g} s."
+    )
+
+
+def workload_lines(results: Results, workload: str) -> list[str]:
+    lines: list[str] = []
+    for system in results.systems(workload):
+        keys = ("rate", "p50_ms", "p99_ms", "leader_us", "follower_us", "client_us")
+        rate, p50, p99, *cpu = (results.cell(system, workload, key) for key in keys)
+        ratio = ""
+        if not system.startswith("folkmoot") and (ratios := results.ratios(system, workload)):
+            ratio = f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
+        title = "" if lines else f"{WORKLOADS[workload]} (`{workload}`)"
+        lines.append(line(title, NAMES[system], rate, ratio, p50, p99, " / ".join(cpu)))
     return lines
 
 
-def keep(rows: list[dict[str, Any]], facts: list[dict[str, Any]], settings: dict[str, Any]) -> str:
-    """Write everything to a file of its own; its name, relative to the project."""
-    RESULTS.mkdir(exist_ok=True)
-    path = RESULTS / f"{time.strftime('%Y-%m-%d-%H%M%S', time.gmtime())}.json"
-    path.write_text(
-        json.dumps({"settings": settings, "facts": facts, "rows": rows}, indent=1) + "\n"
-    )
-    return f"benchmarks/results/{path.name}"
+def trial_table(results: Results, trial: str) -> str:
+    systems = results.systems(trial)
+    lines = [line(TRIALS[trial], *(NAMES[one] for one in systems)), "|---|" + "--:|" * len(systems)]
+    for key, title in FACTS.items():
+        if any(results.rounds(one, trial, key) for one in systems):
+            lines.append(line(title, *(results.cell(one, trial, key) for one in systems)))
+    return "\n".join(lines)
+
+
+def keep(results: Results) -> None:
+    """Save a run, even an interrupted one, unless it measured nothing."""
+    if any(row["workload"] != "preload" for row in results.rows):
+        path = RESULTS / f"run-{time.strftime('%Y-%m-%d-%H%M%S', time.gmtime())}.json"
+        results.save(path)
+        print(f"\nsaved benchmarks/results/{path.name}")

@@ -15,14 +15,17 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
 import folkmoot
-from benchmarks.processes import HOST, Processes, free_ports
+from benchmarks.processes import HOST, Processes, client_process, cpu_s, free_ports, supervised
 from benchmarks.workloads import KEYS
 
 NODES = 3
+CLIENT_TIMEOUT_S = 60.0
+"""The limit on a preload, and on the time that a client needs beyond its round."""
 
 
 class System:
@@ -64,6 +67,26 @@ class System:
     def address(self, prefer_leader: bool = True) -> str:
         """What a client process is told to connect to."""
         raise NotImplementedError
+
+    def server_address(self, number: int) -> str:
+        """The client address of one server."""
+        raise NotImplementedError
+
+    def prepare_connections_client(self) -> str:
+        """Build the many-connections client if needed. Return the reason if it is unavailable."""
+        return "the benchmark has no many-connections client for it"
+
+    def connections_client(self, leader: int) -> list[str]:
+        raise NotImplementedError
+
+    def cpu_by_role(self, leader: int) -> dict[str, float]:
+        """CPU seconds used so far by the leader and by the average follower."""
+        used = {number: cpu_s(child.pid) for number, child in self.processes.children.items()}
+        return {"leader": used.pop(leader), "follower": sum(used.values()) / len(used)}
+
+
+def missing_go() -> str:
+    return "" if shutil.which("go") else "Go is not installed (see https://go.dev/doc/install)"
 
 
 def wait_for(question: Callable[[], Any], what: str, timeout_s: float = 60.0) -> Any:
@@ -114,6 +137,15 @@ class Folkmoot(System):
 
         return int(wait_for(lambda: asyncio.run(ask()), "the leader of folkmoot"))
 
+    def server_address(self, number: int) -> str:
+        return f"folkmoot://{HOST}:{self.ports[2 * number + 1]}"
+
+    def prepare_connections_client(self) -> str:
+        return ""
+
+    def connections_client(self, leader: int) -> list[str]:
+        return [sys.executable, "-m", "benchmarks.connections", self.server_address(leader)]
+
 
 class FolkmootSingle(System):
     """One durable node embedded in the client's own process."""
@@ -132,6 +164,12 @@ class FolkmootSingle(System):
     def address(self, prefer_leader: bool = True) -> str:
         return str(self.directory / "data" / "node")
 
+    def leader(self) -> int:
+        return 0
+
+    def cpu_by_role(self, leader: int) -> dict[str, float]:
+        return {}  # the node's time is part of the client's
+
 
 class Etcd(System):
     name = "etcd"
@@ -149,7 +187,7 @@ class Etcd(System):
     @classmethod
     def missing(cls) -> str:
         if shutil.which("etcd") is None:
-            return "etcd is not installed (Debian: etcd-server)"
+            return "etcd is not installed (Debian: apt install etcd-server)"
         try:
             import aetcd  # noqa: F401
         except ImportError:
@@ -191,7 +229,31 @@ class Etcd(System):
 
     def address(self, prefer_leader: bool = True) -> str:
         number = self.leader() if prefer_leader else min(self.processes.children)
+        return self.server_address(number)
+
+    def server_address(self, number: int) -> str:
         return f"{HOST}:{self.ports[2 * number]}"
+
+    def prepare_connections_client(self) -> str:
+        if reason := missing_go():
+            return reason
+        print("building etcd's Go client", file=sys.stderr)
+        command = [
+            "go",
+            "build",
+            "-buildvcs=false",
+            "-o",
+            str(self.directory.absolute() / "client"),
+        ]
+        source = Path(__file__).with_name("etcd_client")
+        try:
+            subprocess.run(supervised(command), cwd=source, check=True, timeout=300)
+        except subprocess.SubprocessError:
+            return "`go build` failed in benchmarks/etcd_client; it needs Go 1.22 and its modules"
+        return ""
+
+    def connections_client(self, leader: int) -> list[str]:
+        return [str(self.directory / "client"), self.server_address(leader)]
 
 
 class ZooKeeper(System):
@@ -209,7 +271,7 @@ class ZooKeeper(System):
     @classmethod
     def missing(cls) -> str:
         if shutil.which("java") is None or not list(cls.jars.glob("zookeeper-[0-9]*.jar")):
-            return "ZooKeeper is not installed (Debian: zookeeper)"
+            return "ZooKeeper is not installed (Debian: apt install zookeeper)"
         try:
             import kazoo  # noqa: F401
         except ImportError:
@@ -258,6 +320,9 @@ class ZooKeeper(System):
 
     def address(self, prefer_leader: bool = True) -> str:
         number = self.leader() if prefer_leader else min(self.processes.children)
+        return self.server_address(number)
+
+    def server_address(self, number: int) -> str:
         return f"{HOST}:{self.ports[3 * number]}"
 
 
@@ -278,19 +343,22 @@ def client_run(
     command = [
         sys.executable, "-m", "benchmarks.client",
         "--system", system, "--address", address, "--workload", workload, "--seconds", str(seconds),
-        "--keys", str(keys), "--go-at", str(time.monotonic() + (2.0 if processes > 1 else 0.0)),
+        "--keys", str(keys), "--go-at", str(time.monotonic() + (1.5 if processes > 1 else 0.0)),
     ]  # fmt: skip
-    children = [
-        subprocess.Popen(command, stdout=subprocess.PIPE, text=True) for _ in range(processes)
-    ]
     reports = []
-    for child in children:
-        output, _ = child.communicate(timeout=seconds + 120)
-        if child.returncode:
-            raise RuntimeError(
-                f"{system} {workload}: the client process ended with status {child.returncode}"
-            )
-        reports.append(json.loads(output.strip().splitlines()[-1]))
+    timeout_s = seconds + CLIENT_TIMEOUT_S
+    with ExitStack() as stack:
+        children = [stack.enter_context(client_process(command)) for _ in range(processes)]
+        for child in children:
+            try:
+                output, _ = child.communicate(timeout=timeout_s)
+            except subprocess.TimeoutExpired:
+                raise TimeoutError(f"{system} {workload} exceeded {timeout_s:g} s") from None
+            if child.returncode:
+                raise RuntimeError(
+                    f"{system} {workload}: the client process ended with status {child.returncode}"
+                )
+            reports.append(json.loads(output.strip().splitlines()[-1]))
     merged = dict(reports[0])
     if len(reports) > 1:
         merged["rate"] = round(sum(report["rate"] for report in reports), 1)

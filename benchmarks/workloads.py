@@ -21,6 +21,8 @@ VALUE = b"v" * 100
 KEYS = 10_000
 WARM_UP_S = 0.5
 WATCHERS = 100
+PRELOAD_BATCH = 100
+STALL_S = 15
 CONCURRENCY = {"W1": 1, "W2": 64, "W3": 128, "R1": 1, "R2": 64, "R1l": 1, "R2l": 64, "L1": 1}
 
 
@@ -28,6 +30,7 @@ class Adapter(Protocol):
     """One client of one system."""
 
     async def put(self, key: str, value: bytes) -> None: ...
+    async def create(self, keys: list[str], value: bytes) -> None: ...
     async def get(self, key: str) -> None: ...
     async def get_lease(self, key: str) -> None: ...
     async def acquire(self, name: str) -> Any: ...
@@ -181,17 +184,15 @@ async def fan_out(connect: Connect, seconds: float, writers: int = 8) -> dict[st
     }
 
 
-async def preload(connect: Connect, keys: int = KEYS, concurrency: int = 64) -> None:
-    """Every key once, so that reads find a value."""
+async def preload(connect: Connect, keys: int = KEYS) -> None:
+    """Create every key, so that reads find a value. Fail as soon as progress stops."""
     adapter = await connect()
-    numbers = iter(range(keys))
-
-    async def work() -> None:
-        for number in numbers:
-            await adapter.put(f"k{number:06d}", VALUE)
-
-    await asyncio.gather(*(work() for _ in range(concurrency)))
-    await adapter.close()
+    try:
+        for first in range(0, keys, PRELOAD_BATCH):
+            batch = [f"k{number:06d}" for number in range(first, min(keys, first + PRELOAD_BATCH))]
+            await asyncio.wait_for(adapter.create(batch, VALUE), STALL_S)
+    finally:
+        await adapter.close()
 
 
 async def run(connect: Connect, workload: str, seconds: float) -> dict[str, float]:

@@ -1,0 +1,93 @@
+"""The benchmark's arithmetic, published figures and cleanup. No test measures speed."""
+
+import asyncio
+import contextlib
+import signal
+import subprocess
+import sys
+from unittest.mock import AsyncMock
+
+import psutil
+import pytest
+
+from benchmarks import publish, report, sizing, systems, workloads
+from benchmarks.report import Results
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark needs Linux")
+
+
+def row(system, workload, repeat=0, **figures):
+    return {"system": system, "workload": workload, "repeat": repeat, **figures}
+
+
+def test_ratio_is_the_median_of_rounds_that_both_systems_completed():
+    rows = [row("folkmoot", "W1", n, rate=rate) for n, rate in enumerate([999, 100, 200, 900])]
+    rows += [row("etcd", "W1", 0, error="timeout")]
+    rows += [row("etcd", "W1", n, rate=rate) for n, rate in enumerate([50, 400, 300], 1)]
+    assert "**2.00** (0.50 to 3.00)" in report.workload_lines(Results({}, rows), "W1")[1]
+
+
+@pytest.mark.parametrize(
+    ("keep_alive_us", "reconnect_us", "clusters"),
+    [(1, 1, 2), (500, 1, 6), (1, 2000, 13)],
+    ids=["sessions", "cpu", "failover"],
+)
+def test_tightest_limit_sets_the_number_of_clusters(keep_alive_us, reconnect_us, clusters):
+    costs = {"keep_alive_us": keep_alive_us, "reconnect_us": reconnect_us, "session_bytes": 1}
+    rows = [row("folkmoot", "sessions", **costs), row("folkmoot", "C64l", leader_us=60)]
+    assert sizing.requirements(Results({}, rows), 100_000, 60)["Clusters needed"] == clusters
+
+
+def test_docs_show_the_published_run():
+    for path, text in publish.render(Results.load(publish.PUBLISHED)):
+        assert path.read_text() == text, "run `python -m benchmarks.publish`"
+
+
+def test_incomplete_run_is_not_published():
+    results = Results.load(publish.PUBLISHED)
+    results.rows = [one for one in results.rows if one["workload"] != "L1"]
+    results.rows.append(row("etcd", "memory", error="timeout"))
+    with pytest.raises(SystemExit, match="--only L1 memory`"):
+        publish.write(results)
+
+
+def test_missing_programs_have_install_hints(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert "apt install etcd-server" in systems.Etcd.missing()
+    assert "apt install zookeeper" in systems.ZooKeeper.missing()
+    assert "go.dev" in systems.missing_go()
+
+
+def test_stalled_preload_fails(monkeypatch):
+    monkeypatch.setattr(workloads, "STALL_S", 0.01)
+    adapter = AsyncMock(create=lambda keys, value: asyncio.Event().wait())
+    with pytest.raises(TimeoutError):
+        asyncio.run(workloads.preload(AsyncMock(return_value=adapter)))
+    adapter.close.assert_awaited_once()
+
+
+def is_running(process):
+    with contextlib.suppress(psutil.NoSuchProcess):
+        return process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGINT", "SIGKILL"])
+def test_no_process_outlives_the_benchmark(name, tmp_path):
+    options = ["--systems", "folkmoot", "--only", "C64w", "--seconds", "60", "--data", tmp_path]
+    command = [sys.executable, "-m", "benchmarks", *options]
+    children = []
+    with psutil.Popen(command, cwd=publish.ROOT, stdout=subprocess.DEVNULL) as run:
+        try:
+            systems.wait_for(lambda: len(run.children()) == 4 or None, "three servers and a client")
+            children = run.children()
+            run.send_signal(signal.Signals[name])
+            status = run.wait(20)
+            systems.wait_for(lambda: not any(map(is_running, children)) or None, "their exit", 10)
+        finally:
+            for process in filter(is_running, [run, *children]):
+                process.kill()
+    if name != "SIGKILL":
+        assert status == 130
+        assert not list(tmp_path.iterdir())
