@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from folkmoot.cli.common.argument_types import NAME, SECONDS, bytes_of
+from folkmoot.cli.common.argument_types import NAME, SECONDS, Whole, bytes_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import VERBATIM, Options
 
@@ -66,6 +66,12 @@ kind_option = click.option(
 )
 prefix_option = click.option(
     "--prefix", default="", type=NAME, metavar="TEXT", help="Only keys with this prefix."
+)
+if_version_option = click.option(
+    "--if-version",
+    type=Whole(min=0),
+    metavar="N",
+    help="Write only if the entry has this version; 0 means it must not exist.",
 )
 ttl_option = click.option(
     "--ttl", type=SECONDS, metavar="SECONDS", help="Expire the entry after this many seconds."

@@ -14,6 +14,7 @@ from folkmoot.cli.common.argument_types import KEY, NAME, Whole
 from folkmoot.cli.common.data_options import (
     codec_option,
     expires_option,
+    if_version_option,
     kind_option,
     name_argument,
     prefix_option,
@@ -89,12 +90,7 @@ def _show_change(options: Options, key: str, revision: int | None) -> None:
 @kind_option
 @ttl_option
 @expires_option
-@click.option(
-    "--if-version",
-    type=Whole(min=0),
-    metavar="N",
-    help="Set only if the key has this version; 0 means it must not exist.",
-)
+@if_version_option
 @name_argument
 @_key
 @click.argument("value")

@@ -10,6 +10,7 @@ from folkmoot.cli.common.argument_types import NAME, Whole
 from folkmoot.cli.common.data_options import (
     codec_option,
     expires_option,
+    if_version_option,
     name_argument,
     raw_option,
     ttl_option,
@@ -30,12 +31,7 @@ if TYPE_CHECKING:
 @codec_option
 @ttl_option
 @expires_option
-@click.option(
-    "--if-version",
-    type=Whole(min=0),
-    metavar="N",
-    help="Change only if the value has this version.",
-)
+@if_version_option
 @name_argument
 @click.argument("action", type=click.Choice(["get", "set", "del"]), default="get")
 @click.argument("value", required=False)

@@ -69,10 +69,10 @@ def test_the_value_that_is_replaced_decides_in_a_map_of_many_kinds(
     [
         (
             True,
-            "no",
-            "true or false under 'k', but 'no' has a different type: write true or false,",
+            "nil",
+            "true or false under 'k', but 'nil' has a different type: write true or false,",
         ),
-        (True, "0", "pass --type json to store it anyway"),
+        (True, "2", "pass --type json to store it anyway"),
         (3, "0.5", "a whole number under 'k', but '0.5' .* write a whole number like 3, .* json"),
         (3, "5s", "pass --type text to store it anyway"),
         (0.1, "abc", "write a number like 0.5"),
@@ -144,7 +144,7 @@ def test_a_flag_that_is_switched_off_is_told_to_be_a_text() -> None:
     [
         ((1, 2), "hello", "holds whole numbers, but 'hello'"),
         ((1, 2), "2.5", "holds whole numbers, but '2.5'"),
-        ((True,), "1", "holds true or false, but '1'"),
+        ((True,), "2", "holds true or false, but '2'"),
         (({"age": 1, "name": "a"},), "hello", "holds objects with the fields age, name, but"),
         (({"age": 1, "name": "a"},), '{"age": 1}', "holds objects with the fields age, name, but"),
         (([1],), "NaN", "holds lists, but 'NaN'"),

@@ -103,3 +103,9 @@ def test_a_plain_import_adds_to_other_kinds(shell, kind):
     for key in ("/b", "/a"):
         shell(f"import - --into m --kind {kind}", stdin=f'{{"{key}": 1}}')
     assert shell("keys m").split() == ["/a", "/b"]
+
+
+def test_queue_put_only_warns_because_its_option_is_released(shell, application, caplog):
+    application.queue("mixed").put(1)
+    shell("queue put mixed 4 --type int --codec json")
+    assert "differs from the recorded codec" in shell.stderr + caplog.text
