@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import gc
 import os
 import signal
 import socket
@@ -18,6 +19,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from statistics import median
 from typing import Any, NamedTuple
+from unittest import mock
 
 import psutil
 
@@ -29,6 +31,8 @@ from benchmarks.workloads import VALUE, drive
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.core.protocol.client_frames import weigh_operation
+from folkmoot.core.server.garbage_collector import collect_rarely
 from folkmoot.transport.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
@@ -64,15 +68,36 @@ class Bench:
         self.cluster, self.stack, self.scale = cluster, stack, scale
         self.clients: list[folkmoot.Cluster] = []
         self.memory_mib = 0.0
+        self._tasks, self._finished = asyncio.TaskGroup(), asyncio.Event()
         self.vitals = ClientVitals(self.clients)
         stack.enter_context(self.vitals.recording())
+
+    async def start(self) -> None:
+        await self.stack.enter_async_context(self._tasks)
+        self.stack.callback(self._finished.set)
+
+    async def _run_client(self, opened: asyncio.Future[folkmoot.Cluster]) -> None:
+        # Clients opened in one task nest their cancel scopes, and every checkpoint walks them all.
+        async with folkmoot.open(self.cluster.url) as client:
+            opened.set_result(client)
+            await self._finished.wait()
+
+    def begin_measuring(self) -> None:
+        # A full collection of hundreds of clients would pause them all for up to a second.
+        gc.freeze()
+        self.stack.callback(gc.unfreeze)
+        self.stack.callback(gc.set_threshold, *gc.get_threshold())
+        collect_rarely()
+        self.vitals.reset()
 
     def scaled(self, count: int) -> int:
         return max(1, round(count * self.scale))
 
     async def map(self) -> folkmoot.Map[Any]:
         """Return the map of a new client."""
-        self.clients.append(await self.stack.enter_async_context(folkmoot.open(self.cluster.url)))
+        opened = asyncio.Future[folkmoot.Cluster]()
+        self._tasks.create_task(self._run_client(opened))
+        self.clients.append(await opened)
         await self.clients[-1].wait_ready(timeout=30)
         return self.clients[-1].map("data")
 
@@ -112,10 +137,27 @@ async def offer(
             tasks.create_task(write(number))
 
 
+@contextmanager
+def encoded_once(name: str, *args: object) -> Iterator[None]:
+    """Reuse one encoding for every call of an operation.
+
+    Encoding twice the cluster's capacity can saturate this process, which delays the keep-alives
+    of all its clients. Real clients have a process each.
+    """
+    encoded = weigh_operation(name, args)
+
+    def weigh(operation: str, *rest: Any) -> tuple[bytes, int]:
+        return encoded if operation == name else weigh_operation(operation, *rest)
+
+    with mock.patch("folkmoot.core.session.pipeline.weigh_operation", weigh):
+        yield
+
+
 async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
     """Twice the capacity for a minute, then half of it"""
     # Many keys in each write, or the client would be at its limit before the servers are.
     values = {f"k{number}": b"v" * 20 for number in range(200)}
+    bench.stack.enter_context(encoded_once("set_many", values))
     maps = [await bench.map() for _ in range(clients)]
     handles = [one._resource for one in maps]
     term, seconds, outcomes = await bench.term(), bench.scaled(60), Counter[str]()
@@ -136,7 +178,7 @@ async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
 
     capacity = len(await drive(write, 64, bench.scaled(8))) / bench.scaled(8)
     outcomes.clear()
-    bench.vitals.reset()
+    bench.begin_measuring()
     flood = asyncio.create_task(offer(write, 2 * capacity, seconds))
     await asyncio.sleep(seconds)
     relieved, during = time.monotonic(), outcomes.copy()
@@ -181,7 +223,7 @@ async def tls_herd(bench: Bench) -> list[Figure]:
     leader, term = await bench.cluster.wait_ready(30), await bench.term()
     dead = bench.cluster.addresses[leader - 1]
     affected = sum(one.stats().server == dead for one in bench.clients)
-    bench.vitals.reset()
+    bench.begin_measuring()
     bench.cluster.server(leader).kill()
     killed = time.monotonic()
     async with asyncio.timeout(60):
@@ -290,7 +332,9 @@ async def measure(name: str, scale: float) -> list[Figure]:
         cluster.start()
         await cluster.wait_ready(30)
         async with AsyncExitStack() as stack:
-            figures = await TRIALS[name](Bench(cluster, stack, scale))
+            bench = Bench(cluster, stack, scale)
+            await bench.start()
+            figures = await TRIALS[name](bench)
             if not all(figure.is_met for figure in figures):
                 for number in (1, 2, 3):
                     print(cluster.server(number).log_path.read_text()[-4000:], file=sys.stderr)

@@ -423,11 +423,14 @@ class Application:
         self.client.wake()
 
     def _abandon(self, call: Call) -> None:
-        """The caller gives up: the call is taken back if it was not sent, else nobody listens."""
+        """The caller gives up: the call is taken back if it was not sent, else it is cancelled."""
         if call in self.pending and self.client.is_alive:
             self.client.world.trace.count("calls abandoned")
             if self.client.core.pipeline.withdraw(call):
                 del self.pending[call]
+            else:
+                self.client.core.cancel(call)
+                self.client.wake()
 
     def _ask(
         self, target: Target, name: str, args: tuple[Any, ...], consistency: Consistency
@@ -453,6 +456,7 @@ class Application:
             return
         world.trace.count(f"commands {_outcome(error)}")
         world.trace.count("commands refused", int(isinstance(error, Overloaded)))
+        world.trace.count("commands cancelled", int(str(error).endswith("cancelled")))
         if error is None and operation.target.type_name in TABLES:
             world.trace.count(f"commands ok: {operation.target.type_name}")
         if operation.target.name == "left" and operation.was_decided:  # one of a pair

@@ -122,6 +122,7 @@ SOMETIMES = (
     "clients crashed",
     "clients paused",
     "calls abandoned",
+    "commands cancelled",
     "digests compared",
     "compactions installed",
     "compactions given up",

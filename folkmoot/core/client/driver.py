@@ -342,6 +342,12 @@ class SessionDriver(ABC, Generic[Handle]):
             self._is_turn_asked = True
             self._call_soon(self._take_turn)
 
+    def cancel(self, call: Command) -> None:
+        """Ask the server to drop a command that was sent, because its caller has given up."""
+        if call.sequence and not call.answered and self._running and not self._home.is_fork:
+            self.core.cancel(call)
+            self._wakeup.set()
+
     def collect(
         self, collector: Callable[[Any], None] | None, waiter_type: type[Waiter[Any]] = Waiter
     ) -> None:

@@ -478,7 +478,13 @@ class ResourceHandle:
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
         if self.client.unreported and fence is None:
             self.client.unreported.check_write()
-        return await self.send(operation, *args, fence=fence).wait(timeout_s)
+        call = self.send(operation, *args, fence=fence)
+        try:
+            return await call.wait(timeout_s)
+        except BaseException:
+            # Not in `Call.wait`: callers of `send` may rely on a sent command being applied.
+            self.client.cancel(call)
+            raise
 
     @overload
     def send(

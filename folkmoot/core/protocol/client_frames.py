@@ -47,6 +47,9 @@ DIRECTORY = 0
 """The resource id of the directory itself."""
 RESUMED = 0
 """In KEPT: the sign of life that was acknowledged is the connection's RESUME_SESSION."""
+QUESTION = 0
+"""The request id of the read that only shows whether a server serves; others begin at 1."""
+QUESTION_BODY = pack([QUESTION, "linearizable", 0, 0, [[DIRECTORY, "count", []]]])
 STOOD_STILL = "stood still"
 """A client has lost its session as its process was stopped, or its event loop blocked."""
 UNSERVED = "unserved"
@@ -82,6 +85,7 @@ class FrameType(enum.IntEnum):
     ADMIN_RESULT = 18
     REFUSED_COMMANDS = 19
     MEMBERS = 20
+    CANCEL = 21
 
 
 # Looking up an enum member is slow in Python 3.11, so the hot path uses these.
@@ -113,6 +117,7 @@ BODIES: dict[int, tuple[tuple[type, ...], ...]] = {
     FrameType.READ_RESULTS: ((int,), (int,), (list,), (list, _NONE)),
     FrameType.LEADER: ((int,), (str,)),
     FrameType.MEMBERS: ((list,),),
+    FrameType.CANCEL: ((int,), (list,)),
     FrameType.ADMIN: ((int,), (str,), (list,)),
     FrameType.REFUSED_COMMANDS: ((int,), (str,), (str,)),
     FrameType.ADMIN_RESULT: ((int,), (str, _NONE), (str, bytes, list, dict, int, bool, _NONE)),
@@ -152,6 +157,7 @@ ADMIN           request id, operation, arguments
 ADMIN_RESULT    request id, error code (nil: none), result or message
 REFUSED_COMMANDS first sequence, error code, message: it and all commands of this connection behind
                 it were not taken and never will be; the client goes on from that sequence
+CANCEL          session id, sequences whose callers have given up; only if WELCOME has "cancel"
 COMMANDS is not an array: COMMANDS_HEADER (see core/protocol/batch.py) and a msgpack array of
 operations, as it goes into the log.
 """
@@ -162,7 +168,7 @@ SMALL_BYTES_MAX = 16 << 10
 _SMALL = frozenset(
     {
         *(FrameType.HELLO, FrameType.OPEN_SESSION, FrameType.RESUME_SESSION),
-        *(FrameType.CLOSE_SESSION, FrameType.KEEP_ALIVE, FrameType.ADMIN),
+        *(FrameType.CLOSE_SESSION, FrameType.KEEP_ALIVE, FrameType.ADMIN, FrameType.CANCEL),
     }
 )
 

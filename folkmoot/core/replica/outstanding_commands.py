@@ -39,6 +39,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
+from collections.abc import Callable
 from heapq import heapify, heappop, heapreplace
 from itertools import islice
 from typing import Any
@@ -241,6 +242,20 @@ class OutstandingCommands:
             group.decoded = None
         if session_id not in self.held and session_id not in self.waiting:
             self.waiting[session_id] = self._round
+
+    def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
+        """Replace each group that waits for room with `rewrite(first sequence, group)`."""
+        if not self._is_crowded:
+            return
+        session = self.sessions[session_id]
+        queued = list(islice(session.groups, session.routed, None))
+        for position, (first, old) in enumerate(queued, session.routed):
+            if (new := rewrite(first, old)) is not old:
+                new.arrived_at, new.decoded = old.arrived_at, None
+                session.groups[position] = first, new
+                growth = len(new.payload) - len(old.payload)
+                session.size_bytes += growth
+                self.size_bytes += growth
 
     def answered(self, session_id: int, last_sequence: int, now: float) -> None:
         """Commands up to `last_sequence` were applied here."""

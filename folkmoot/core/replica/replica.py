@@ -216,6 +216,7 @@ class Replica:
             FrameType.COMMANDS: self.gate.take,
             FrameType.READ: read_gate.take,
             FrameType.KEEP_ALIVE: sessions.keep_alive,
+            FrameType.CANCEL: self.gate.cancel,
             FrameType.HELLO: self.client_handshake.hello,
             FrameType.OPEN_SESSION: sessions.open_session,
             FrameType.RESUME_SESSION: sessions.resume_session,

@@ -60,6 +60,10 @@ Who gives up would go to the end of the queue, and leave work for nothing behind
 """
 _QUEUE_SHARE = 0.2
 """But no step is waited for longer than this part of the session's timeout, at first."""
+_TLS_COST = 4
+"""A TLS client counts as this many in a crowd, because of its handshake."""
+_TLS_QUEUE_SHARE = 0.4
+"""Replaces _QUEUE_SHARE with TLS, where a second attempt doubles the work that causes the wait."""
 _DOUBT_S = 1.0
 """How long a server that owes an answer is trusted, and no longer than a fifth of the session's
 timeout. Most elections are over by then.
@@ -196,7 +200,7 @@ class Addresses:
     @property
     def _is_hurried(self) -> bool:
         """Whether failover suspends the backoff. A crowd keeps it, or would swamp the servers."""
-        return self.next_at < self._failover_until and self._sessions <= _FEW
+        return self.next_at < self._failover_until and self._crowd <= _FEW
 
     def _is_unproven(self, address: str) -> bool:
         """Whether an address is only advertised, and has never served this client."""
@@ -214,10 +218,14 @@ class Addresses:
         return min(self._backed_off_s, _PATIENCE_S) if self._is_hurried else self._backed_off_s
 
     @property
+    def _crowd(self) -> int:
+        """The cost of reconnecting all sessions, in plaintext connections."""
+        return self._sessions * (_TLS_COST if self._config.tls.directory else 1)
+
+    @property
     def _backed_off_s(self) -> float:
-        queue_s = min(
-            self._sessions / _GREETED_PER_S, _QUEUE_SHARE * self._config.session_timeout_s
-        )
+        share = _TLS_QUEUE_SHARE if self._config.tls.directory else _QUEUE_SHARE
+        queue_s = min(self._crowd / _GREETED_PER_S, share * self._config.session_timeout_s)
         least_s = max(_PATIENCE_S, queue_s)
         doublings = min(self._rounds + self._unanswered, 16)
         return min(least_s * (1 << doublings), max(self._config.connect_timeout_s, queue_s))
@@ -317,7 +325,7 @@ class Addresses:
             if now - peer.ready_at >= _STABLE_S:
                 self._rounds = 0
         self._new_round(peer.address, now)
-        crowd_s = max(self._sessions - _FEW, 0) / _RETURNS_PER_S
+        crowd_s = max(self._crowd - _FEW, 0) / _RETURNS_PER_S
         most_s = min(crowd_s, _RETURN_SHARE * self._config.session_timeout_s)
         self.next_at = now + most_s * (self._rng.random() + leisure) / 2
 

@@ -29,23 +29,13 @@ from __future__ import annotations
 from typing import Any, Protocol
 
 from folkmoot.core.errors import FolkmootError, RemoteProtocolError, from_wire
-from folkmoot.core.protocol.client_frames import (
-    DIRECTORY,
-    FrameType,
-    hello_frame,
-    pack_operation,
-    pack_resource,
-    read_frame,
-)
+from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameType, hello_frame
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
+from folkmoot.transport.frame import encode_frame
 
-QUESTION = 0
-"""The request id of the read that only shows whether a server serves; others begin at 1."""
-_QUESTION_FRAME = read_frame(
-    QUESTION, "linearizable", 0, 0, [pack_resource(DIRECTORY) + pack_operation("count", ())]
-)
+_QUESTION_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
 
 
 class Carried(Protocol):
@@ -65,6 +55,10 @@ class Carried(Protocol):
 
     def leisure(self, now: float) -> float:
         """How fresh its last acknowledged sign of life is: from 1 to 0, where the next was due."""
+
+    @property
+    def doubtful_at(self) -> float:
+        """When the session needs the rest of its timeout to find another server."""
 
 
 class Connector:
@@ -174,8 +168,11 @@ class Connector:
 
     def serves(self, now: float, *, owes: bool) -> None:
         """The present server has shown that it serves; `owes`: it has more to answer."""
-        if self.doubt.is_certain:
-            self._cancel_trial("not needed any more")
+        if self.doubt.is_asked:
+            if self.doubt.is_certain:
+                self._cancel_trial("not needed any more")
+            if owes:
+                self.doubt.answered_late(now)
         self.doubt.shown(now, owes=owes)
 
     def ready(self, now: float) -> None:
@@ -331,6 +328,8 @@ class Connector:
         """The present server owes an answer: ask it whether it serves; look for another."""
         present = self.present
         assert present is not None, "doubts without a connection"
+        if present.leader_id and self.doubt.extend(now, self._session.doubtful_at):
+            return
         if self.doubt.ask(now):
             if present.ready_at is not None:  # else it owes the session, which shows the same
                 self.effects.send.append((self.number, _QUESTION_FRAME))

@@ -28,6 +28,8 @@ OUTAGE_SAID_S = 1.75
 OUTAGE_AGAIN_S = 10.0
 OUTAGE_AGAIN_MAX_S = 600.0
 """It is told again after the first of these, and then at intervals that double up to the second."""
+SLOW_LIMITS = 10
+"""After a late answer, the cluster counts as slow for this many times the limit of `Doubt`."""
 
 
 class SignsOfLife:
@@ -177,6 +179,9 @@ class Doubt:
 
     The second half begins when the question is sent. So a client whose event loop stood still
     blames itself first, and takes what has arrived meanwhile.
+
+    In a cluster that has recently answered late, silence more likely means a queue than a failure,
+    and moving only adds work. The second half then lasts as long as the session can afford.
     """
 
     def __init__(self) -> None:
@@ -186,7 +191,8 @@ class Doubt:
         self.due_at = NEVER
         """When to call `ask`."""
         self._since: float | None = None
-        self._is_asked = False
+        self.is_asked = False
+        self._slow_until = -NEVER
 
     def owe(self, now: float) -> None:
         """Something that must be answered goes out."""
@@ -205,7 +211,7 @@ class Doubt:
 
     def shown(self, now: float, *, owes: bool) -> None:
         """It serves, or has come a step nearer to it; `owes`: there is more to answer."""
-        self._is_asked = self.is_certain = False
+        self.is_asked = self.is_certain = False
         if owes:
             self._begin(now)
         else:
@@ -218,20 +224,31 @@ class Doubt:
 
     def settled(self) -> None:
         """It owes nothing any more, whatever that shows."""
-        if not self._is_asked:
+        if not self.is_asked:
             self._begin(None)
+
+    def answered_late(self, now: float) -> None:
+        """Record that the server answered only after it was asked, and still has a queue."""
+        self._slow_until = now + SLOW_LIMITS * self.limit_s
+
+    def extend(self, now: float, until: float) -> bool:
+        """Give a slow server more time for the question. Return whether it got any."""
+        if not self.is_asked or now >= min(until, self._slow_until):
+            return False
+        self.due_at = min(until, now + self.limit_s / 2)
+        return True
 
     def ask_now(self, now: float) -> None:
         """There is reason to ask at once."""
-        if not self._is_asked:
+        if not self.is_asked:
             self._begin(now - self.limit_s / 2)
 
     def ask(self, now: float) -> bool:
         """Half of the time has run out: say whether to ask it; else it was, and is certain."""
-        if self._is_asked:
+        if self.is_asked:
             self.is_certain, self.due_at = True, NEVER
             return False
-        self._is_asked = True
+        self.is_asked = True
         self._begin(now)
         return True
 

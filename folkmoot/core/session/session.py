@@ -43,10 +43,18 @@ from folkmoot.core.errors import (
     SessionExpired,
     from_wire,
 )
-from folkmoot.core.protocol.client_frames import RESULTS, STOOD_STILL, UNSERVED, FrameType, decode
+from folkmoot.core.protocol.client_frames import (
+    QUESTION,
+    RESULTS,
+    STOOD_STILL,
+    UNSERVED,
+    FrameType,
+    decode,
+)
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.session.addresses import NEVER, Addresses
-from folkmoot.core.session.connector import QUESTION, Connector
+from folkmoot.core.session.cancellations import Cancellations
+from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
 from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Command
@@ -97,6 +105,7 @@ class SessionClient:
         self.reads = self.traffic.reads
         self.targets = self.traffic.targets
         self.admin = AdminRequests()
+        self._cancellations = Cancellations(self.pipeline)
         self.signs = SignsOfLife(config.drift_margin, config.limits)
         self._sender = Sender(self.connector, self.traffic, self.signs)
         self._new_secret = new_secret
@@ -154,6 +163,11 @@ class SessionClient:
         else:
             for command in commands:
                 finish(command, self.closed("was closed before this was sent"), self._effects)
+
+    def cancel(self, command: Command) -> None:
+        """Ask the server to drop a sent command if it is still queued. It is answered anyway."""
+        self._cancellations.add(command)
+        self.look()
 
     def read(self, query: Query) -> None:
         """Ask a query as soon as there is a session."""
@@ -313,6 +327,9 @@ class SessionClient:
             if self.bound and not self._closing:
                 self._sender.send_waiting(self.session.id, now)
             if self._is_looked_at:
+                if self.bound:
+                    number = self.connector.number
+                    self._sender.send(self._cancellations.take_frames(self.session.id, number))
                 self._is_looked_at, self.due_at = False, self.deadline()
             elif self.connector.doubt.due_at < self.due_at:
                 self.due_at = self.connector.doubt.due_at
@@ -331,6 +348,7 @@ class SessionClient:
         except ConfigError as error:
             raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
         self.traffic.targets.support_codecs(CODEC_KEY in told)
+        self._cancellations.is_supported = "cancel" in told
         self.traffic.pipeline.renew_codec_claims()
         self.traffic.keep_to(limits, self._effects)
         self.signs.keep_to(limits)
@@ -504,6 +522,11 @@ class SessionClient:
     def leisure(self, now: float) -> float:
         """How fresh the last acknowledged sign of life is. (What `Carried` says.)"""
         return self.signs.leisure(now)
+
+    @property
+    def doubtful_at(self) -> float:
+        """When the session needs the rest of its timeout to find another server."""
+        return self.signs.doubtful_at
 
     def _change(self, state: ConnectionState, cause: str, index: int = 0) -> None:
         self.look()

@@ -11,7 +11,8 @@ the server buffers at most one receive per client and TCP slows the sender down.
     turn 3                            |share|                        A         A is read again
 
 COMMANDS frames also wait while their session has so much in flight that it would delay other
-sessions (see `OutstandingCommands.is_full`).
+sessions (see `OutstandingCommands.is_full`). That can take long, so keep-alives and liveness probes
+overtake them, and the link is read until READ_AHEAD_BYTES are waiting.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.core.protocol.client_frames import COMMANDS
+from folkmoot.core.protocol.client_frames import COMMANDS, QUESTION_BODY, READ, FrameType
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.connection import ClientConnection
@@ -39,6 +40,10 @@ shorter turns did harm: what each costs besides kept thousands from being served
 """
 _LOOK_CLIENTS = 64
 """The clock is looked at after so many clients."""
+
+READ_AHEAD_BYTES, READ_AHEAD_FRAMES = 128 << 10, 256
+"""How far to read past blocked commands: four times the window of a client that gets slow answers.
+"""
 
 GREETING_WORK = 10
 """What a connection that begins, and one that resumes a session, counts for. When a server has died
@@ -59,8 +64,9 @@ class WorkMeter:
 class Backlog:
     """The frames of each client that wait for their turn.
 
-    - A client's frames are taken in the order in which they came, and its end behind them.
-    - The links of those that are left waiting after a turn, and only those, are paused.
+    - A client's frames are taken in the order in which they came, and its end behind them. Only
+      liveness frames overtake, and only blocked commands.
+    - A link is paused while frames are left waiting after a turn, unless it is read ahead.
     """
 
     def __init__(
@@ -119,7 +125,11 @@ class Backlog:
                 self._paused.discard(connection)
                 connection.link.resume_reading()
         for connection in self.waiting:
-            if connection not in self._paused:
+            if self._may_read_ahead(connection):
+                if connection in self._paused:
+                    self._paused.discard(connection)
+                    connection.link.resume_reading()
+            elif connection not in self._paused:
                 self._paused.add(connection)
                 connection.link.pause_reading()
 
@@ -139,9 +149,12 @@ class Backlog:
         outstanding = self._outstanding
         taken = 0
         for frame in frames:
-            if self.meter.work >= end or (
-                outstanding.size_bytes and self._must_wait(connection, frame)
-            ):
+            if self.meter.work >= end:
+                break
+            if outstanding.size_bytes and self._must_wait(connection, frame):
+                if urgent := _extract_liveness(frames, taken):
+                    self.meter.work += len(urgent)
+                    dispatch(connection, urgent, now)
                 break
             taken += 1
             self.meter.work += 1 + (len(frame[2]) >> 10)
@@ -149,6 +162,15 @@ class Backlog:
             if taken < len(frames) and connection not in self._table.connections:
                 break
         return taken
+
+    def _may_read_ahead(self, connection: ClientConnection) -> bool:
+        """Whether the client's commands are blocked, and there is room for what follows them."""
+        frames = self.waiting[connection]
+        return (
+            0 < len(frames) < READ_AHEAD_FRAMES
+            and self._must_wait(connection, frames[0])
+            and sum([len(body) for _, _, body in frames]) < READ_AHEAD_BYTES
+        )
 
     def _must_wait(self, connection: ClientConnection, frame: Frame) -> bool:
         """Whether these are commands that others would stand behind. Nothing is behind the last."""
@@ -158,3 +180,15 @@ class Backlog:
         if connection in self._ended:
             return False
         return outstanding.must_wait(connection.session_id, len(frame[2]))
+
+
+def _extract_liveness(frames: list[Frame], start: int) -> list[Frame]:
+    """Remove and return the keep-alives and liveness probes among the frames from `start` on."""
+    urgent: list[Frame] = []
+    others: list[Frame] = []
+    window, keep_alive = slice(start, start + READ_AHEAD_FRAMES), FrameType.KEEP_ALIVE
+    for frame in frames[window]:
+        is_urgent = frame[0] == keep_alive or (frame[0] == READ and frame[2] == QUESTION_BODY)
+        (urgent if is_urgent else others).append(frame)
+    frames[window] = others
+    return urgent

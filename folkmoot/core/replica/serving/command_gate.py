@@ -11,7 +11,9 @@ client resends from that point. Frames that would only make the log grow are ref
     frees nothing while the leader is short of space   StorageFull
     values that are not in the recorded codec          CodecMismatch
 
-A single command that is invalid in every state is replaced by a marker (admission.py).
+A single command that is invalid in every state is replaced by a marker (admission.py). So is a
+queued command that its client cancels. Only the first copy of a sequence number is applied, so this
+is safe even if the command has reached the log by another route.
 """
 
 from __future__ import annotations
@@ -23,9 +25,11 @@ from folkmoot.core.errors import Overloaded, RemoteProtocolError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import (
     COMMANDS,
+    DIRECTORY,
     FrameType,
     check_count,
     commands_header,
+    decode,
     decode_operations,
     frame_parts_max,
 )
@@ -35,7 +39,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.replica.serving.admission import admitted, wrong_codecs
+from folkmoot.core.replica.serving.admission import admitted, marked, wrong_codecs
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
@@ -43,6 +47,7 @@ from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.storage_full import sift
 
 _CODEC_KEY_BYTES = CODEC_KEY.encode()
+_CANCELLED: list[object] = [DIRECTORY, "refuse", ["cancelled"]]
 ACKNOWLEDGE_S = 30.0
 """So long a client may leave answers unacknowledged that keep its next commands out of the log."""
 
@@ -123,6 +128,25 @@ class CommandGate:
         if self._access_control.record is not None:
             self._access_control.audit_commands(connection, group)
         outstanding.add_commands(session_id, group, now)
+
+    def cancel(self, connection: ClientConnection, body: bytes, now: float) -> None:
+        """Take a CANCEL frame. Commands that are already routed are unaffected."""
+        session_id, sequences = decode(FrameType.CANCEL, body)
+        if any(type(one) is not int for one in sequences):
+            raise RemoteProtocolError("CANCEL: sequence numbers must be integers")
+        if connection.is_for(session_id, FrameType.CANCEL):
+            self._outstanding.rewrite_queued(session_id, partial(self._without, set(sequences)))
+
+    def _without(self, sequences: set[int], first: int, group: Group) -> Group:
+        """Return a group with markers in place of these commands."""
+        self._meter.work += group.count
+        found = sequences.intersection(range(first, first + group.count))
+        if not found:
+            return group
+        self._meter.work += len(group.payload) >> 10
+        if group.decoded is None:
+            group.decoded = decode_operations(group.payload)
+        return marked(group, {sequence - first: _CANCELLED for sequence in found})
 
     def look_at_held(self, now: float) -> None:
         """Let sessions go on that have acknowledged their answers; give up on those that do not.

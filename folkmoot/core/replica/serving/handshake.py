@@ -87,6 +87,7 @@ class ClientHandshake:
                 "succeeds": self._lifecycle.succeeds,
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
+                "cancel": True,
                 CODEC_KEY: True,
             }
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)

@@ -1,0 +1,57 @@
+"""Asks the server to drop sent commands whose callers have given up.
+
+Pure: no I/O, no clock, no randomness.
+
+A cancelled command stays in flight and consumes its sequence number. If it is still queued at the
+server, a marker takes its place in the log. Another copy may get there first, so the caller's
+outcome remains unknown.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.protocol.client_frames import FrameType, encode
+from folkmoot.core.session.pipeline import Command, Pipeline
+
+SEQUENCES_MAX = 1024
+"""A frame ends after this many, plus the rest of a transaction. That fits in SMALL_BYTES_MAX."""
+
+
+class Cancellations:
+    """The cancelled commands of one client."""
+
+    def __init__(self, pipeline: Pipeline) -> None:
+        self._pipeline = pipeline
+        self._connections: dict[Command, int] = {}
+        """The connection on which each was last cancelled, or 0."""
+        self.is_supported = False
+        """Whether the connected server accepts CANCEL."""
+
+    def add(self, command: Command) -> None:
+        """Cancel a command in flight. A transaction is cancelled once all its commands are."""
+        # Later commands may rely on the codec that one with a claim records.
+        if command.claim is None:
+            self._connections.setdefault(command, 0)
+
+    def take_frames(self, session_id: int, connection: int) -> list[bytes]:
+        """Build the CANCEL frames that this connection has not carried yet."""
+        chunks: list[list[int]] = []
+        for command, last_connection in list(self._connections.items()):
+            if command.answered or not self.is_supported:
+                del self._connections[command]
+            elif (
+                last_connection != connection
+                and 0 < command.sequence <= self._pipeline.sent_sequence
+                and self._completes_request(command)
+            ):
+                self._connections[command] = connection
+                if not chunks or len(chunks[-1]) >= SEQUENCES_MAX:
+                    chunks.append([])
+                chunks[-1] += [one.sequence for one in command.together or (command,)]
+        return [encode(FrameType.CANCEL, session_id, chunk) for chunk in chunks]
+
+    def _completes_request(self, command: Command) -> bool:
+        """Whether it stands alone, or is the last of a fully cancelled transaction."""
+        together = command.together
+        return not together or (
+            command is together[-1] and all(one in self._connections for one in together[1:])
+        )

@@ -1,0 +1,31 @@
+"""Cancelled commands keep every invariant through a failover."""
+
+import pytest
+
+from tests.sim.options import Options
+from tests.sim.scripts import parts
+from tests.sim.simulation import simulate
+
+pytestmark = [pytest.mark.sim, pytest.mark.slow]
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_commands_cancelled_during_an_election_are_dropped(seed):
+    def script(world):
+        def congest():
+            for member in world.members.values():
+                member.replica.outstanding.batch_bytes = 1  # one frame at a time
+
+        world.scheduler.at(1.0, congest)
+        world.scheduler.at(2.0, lambda: parts(world)[0].crash(power_cut=False))
+
+    options = Options(
+        seed=seed,
+        duration_s=4.0,
+        clients=8,
+        work_rate=200.0,
+        session_timeout_s=5.0,
+        prefer_leader=0.0,
+        abandon=0.5,
+    )
+    assert simulate(options, script).counts["commands cancelled"] > 0
