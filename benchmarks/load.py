@@ -36,6 +36,8 @@ from folkmoot.core.server.garbage_collector import collect_rarely
 from folkmoot.transport.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
+CATCH_UP_MAX = 200
+"""Overdue writes to start per loop iteration. Without a limit, each delay causes a longer one."""
 BUSY_LOOP = """
 import os, sys
 while os.getppid() == int(sys.argv[1]):
@@ -134,6 +136,8 @@ async def offer(
         for number in range(round(rate * seconds)):
             if (early_s := began + number / rate - time.monotonic()) > 0:
                 await asyncio.sleep(early_s)
+            elif number % CATCH_UP_MAX == 0:
+                await asyncio.sleep(0)
             tasks.create_task(write(number))
 
 
@@ -166,6 +170,7 @@ async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
     async def write(number: int, _: int = 0) -> None:
         nonlocal last_slow
         began = time.monotonic()
+        outcomes["offered"] += 1
         try:
             await handles[number % len(handles)].command("set_many", values, timeout=10)
             outcomes["answered"] += 1
@@ -185,6 +190,7 @@ async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
     await asyncio.gather(flood, offer(write, capacity / 2, bench.scaled(25)))
     return [
         Figure("capacity, writes of 200 keys a second", capacity),
+        Figure("offered under overload, a second", during["offered"] / seconds),
         Figure("answered in time under overload, a second", during["answered"] / seconds),
         Figure("refused or not sent, a second", during["no"] / seconds),
         Figure("of unknown outcome, a second", during["maybe"] / seconds),
@@ -219,7 +225,7 @@ async def herd(bench: Bench) -> list[Figure]:
 async def tls_herd(bench: Bench) -> list[Figure]:
     """The leader of 600 TLS clients is killed"""
     maps = [await bench.map() for _ in range(bench.scaled(600))]
-    await asyncio.sleep(bench.scaled(10))  # clients move to the leader
+    await asyncio.sleep(bench.scaled(20))  # clients move to the leader, and open standbys
     leader, term = await bench.cluster.wait_ready(30), await bench.term()
     dead = bench.cluster.addresses[leader - 1]
     affected = sum(one.stats().server == dead for one in bench.clients)
@@ -347,7 +353,9 @@ def busy_loops(count: int) -> Iterator[None]:
     with ExitStack() as stack:
         for _ in range(count):
             command = sys.executable, "-c", BUSY_LOOP, str(os.getpid())
-            stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
+            # Linux shares the CPU between sessions first. In ours, they would mainly starve us.
+            process = subprocess.Popen(command, start_new_session=True)
+            stack.callback(stack.enter_context(process).kill)
         yield
 
 

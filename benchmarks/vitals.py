@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import folkmoot
@@ -29,6 +30,7 @@ class ClientVitals(logging.Handler):
 
     def reset(self) -> None:
         self._first_attempts = self._attempts()
+        self._first_times = _scheduler_times()
         self._changes = Counter[str]()
         self._delay_s = self._collection_s = self._silence_s = 0.0
 
@@ -48,7 +50,10 @@ class ClientVitals(logging.Handler):
             sampler.cancel()
 
     def figures(self) -> dict[str, float]:
+        (ran_s, waited_s), first = _scheduler_times(), self._first_times
         return {
+            "seconds on a CPU": ran_s - first[0],
+            "seconds waiting for a CPU": waited_s - first[1],
             "connection attempts": self._attempts() - self._first_attempts,
             "longest loop delay, ms": 1000 * self._delay_s,
             "longest garbage collection, ms": 1000 * self._collection_s,
@@ -80,6 +85,13 @@ class ClientVitals(logging.Handler):
             cores = (one.client.core for one in self._clients)
             oldest = min((one.signs.alive_at for one in cores if one.session.owns), default=now)
             self._silence_s = max(self._silence_s, now - oldest)
+
+
+def _scheduler_times() -> tuple[float, float]:
+    """Return the seconds spent running, and runnable (NaN if the kernel does not report it)."""
+    path = Path("/proc/self/schedstat")
+    waited_ns = path.read_text().split()[1] if path.exists() else "nan"
+    return time.process_time(), float(waited_ns) / 1e9
 
 
 def server_figures(metrics: Sequence[dict[str, Any]]) -> dict[str, float]:

@@ -99,6 +99,8 @@ class Peer:
     is_connected: bool = False
     is_check: bool = False
     """It is only asked to which cluster it belongs."""
+    is_standby: bool = False
+    """It is kept idle for a failover (see standby.py)."""
     leads: int = 0
     """The node id of the leader that was said to be there; 0: it is tried for itself."""
     node_id: int = 0
@@ -169,8 +171,8 @@ class Addresses:
         peer.leader_id, peer.leader_address = leader_id, leader_address
         self._leader_address = leader_address or self._leader_address
         if leader_id not in (0, self._leader):
-            wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._sessions / _MOVES_PER_S))
-            if self._sessions > _FEW:
+            wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._crowd / _MOVES_PER_S))
+            if self._crowd > _FEW:
                 wait_s += min(self._config.session_timeout_s, _WAIT_MAX_S)
             self._leader_at = now + (wait_s if self._leader else 0.0)
             self._leader = leader_id
@@ -187,6 +189,24 @@ class Addresses:
         """Begin an attempt that only asks to which cluster an address belongs."""
         peer = self._begin(address)
         peer.is_check = True
+        return peer
+
+    def needs_standby(self, present: Peer) -> bool:
+        """Whether this is a TLS crowd, and the servers have room for a second connection each."""
+        is_possible = present.limits.get("standby") and present.limits.get("members")
+        return bool(is_possible and self._config.tls.directory and self._crowd > _FEW)
+
+    def standby_delay_s(self) -> float:
+        """Draw a delay that outlasts a failover and spreads the crowd's handshakes."""
+        spread_s = self._rng.uniform(0.0, self._crowd / _MOVES_PER_S)
+        return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
+
+    def for_standby(self, present: Peer) -> Peer:
+        """Begin an attempt at an address that may lead to another server."""
+        known = [*self.cluster.given, *self.cluster.members]
+        others = [address for address in known if address != present.address]
+        peer = self._begin(self._rng.choice(others or known))
+        peer.is_standby = True
         return peer
 
     def to_leader(self, present: Peer) -> Peer:

@@ -11,8 +11,9 @@ answered a linearizable read.
     connect -> HELLO -> WELCOME -> the question -> its answer: the session is resumed here
         refused, lost, or too slow at any step: the trial is over, unseen by the application
 
-There are three reasons for a trial:
+There are four reasons for a trial:
 
+- the client needs a standby connection (see `standby.py`). The trial is set aside at WELCOME.
 - an address that was given is not known to belong to this cluster. It is only asked, and at the
   client's start the session waits for that (see `own_cluster.py`).
 - the leader is elsewhere, and preferred. Only it will do.
@@ -33,6 +34,7 @@ from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameT
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.liveness import Doubt, Outage
+from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
 
 _QUESTION_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
@@ -62,7 +64,7 @@ class Carried(Protocol):
 
 
 class Connector:
-    """The connections of a client: one, and sometimes a second.
+    """The connections of a client: the present one, and sometimes a trial and a standby.
 
     - `number` is that of the present connection (or attempt); 0: there is none.
     - There is a trial only beside a present connection.
@@ -72,6 +74,7 @@ class Connector:
         self.addresses = addresses
         self.present: Peer | None = None
         self.trial: Peer | None = None
+        self.standby = Standby(addresses)
         self.number = 0
         self.is_waiting = False
         """The present server has said WELCOME, and gets nothing until the addresses are checked."""
@@ -117,7 +120,8 @@ class Connector:
 
     def refused(self, peer: Peer, error: FolkmootError, now: float) -> None:
         """A server does not take the client."""
-        self.addresses.refused(peer, error)
+        if not peer.is_standby:
+            self.addresses.refused(peer, error)
         self.drop(peer.number, f"refused: {error}", now)
 
     def welcomed(self, now: float, fields: list[Any]) -> None:
@@ -156,6 +160,9 @@ class Connector:
             self.addresses.welcomed(trial, now, *fields)
             if trial.is_check:
                 self._cancel_trial("it belongs to this cluster")
+            elif trial.is_standby:
+                self.standby.peer, self.trial = trial, None
+                self._drop_useless_standby(now)
             elif not self.is_greeted or self._has_left(met):
                 self._move(now)
             elif trial.leads and trial.leader_id != trial.node_id:
@@ -163,6 +170,15 @@ class Connector:
             else:
                 self._step(trial, now)
                 self.effects.send.append((trial.number, _QUESTION_FRAME))
+
+    def heard_standby(self, now: float, frame_type: int, fields: list[Any]) -> None:
+        """Take a frame of the standby."""
+        peer = self.standby.peer
+        assert peer is not None, "a frame without a connection"
+        if frame_type == FrameType.REFUSED:
+            self.refused(peer, from_wire(*fields), now)
+        elif frame_type == FrameType.LEADER:
+            self.addresses.told_leader(peer, now, *fields)
 
     # what the session knows
 
@@ -180,6 +196,8 @@ class Connector:
         assert self.present is not None, "a session without a connection"
         self.addresses.ready(self.present, now)
         self.doubt.trust(self.addresses.doubt_s)
+        self.standby.plan(self.present, now)
+        self._drop_useless_standby(now)
 
     # time
 
@@ -194,6 +212,8 @@ class Connector:
             self._look(now)
         if now >= self._attempt_at(may_move=may_move):
             self._attempt(now, may_move=may_move)
+        if now >= self._standby_at:
+            self._open_standby(now)
         if is_bound and not self.doubt.is_certain:
             if self.outage.since is not None:
                 self._served_again(now)
@@ -205,11 +225,11 @@ class Connector:
     def deadline(self, *, may_move: bool) -> float:
         """When `tick` must be called next."""
         due = self._trial_until if self.trial is not None else self._attempt_at(may_move=may_move)
-        return min(due, self.doubt.due_at, self.outage.due_at)
+        return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
 
     def stop(self, reason: str) -> None:
         """Give everything up."""
-        for peer in (self.trial, self.present):
+        for peer in (self.standby.take(), self.trial, self.present):
             if peer is not None:
                 self._disconnect(peer, reason)
         self._sit(None)
@@ -246,6 +266,15 @@ class Connector:
         """Whether a connection is the trial."""
         return self.trial is not None and self.trial.number == number
 
+    def is_standby(self, number: int) -> bool:
+        """Whether a connection is the standby."""
+        return self.standby.peer is not None and self.standby.peer.number == number
+
+    def _drop_useless_standby(self, now: float) -> None:
+        peer = self.standby.peer
+        if peer is not None and peer.node_id == self.node_id:
+            self.drop(peer.number, "the session is on the same server", now)
+
     def _has_left(self, met: bytes) -> bool:
         """Whether a client that was never served has gone over to another cluster than that. The
         present server must then be left at once, or it could still give it a session.
@@ -255,6 +284,8 @@ class Connector:
     def _peer(self, number: int) -> Peer | None:
         if number == self.number:
             return self.present
+        if self.is_standby(number):
+            return self.standby.peer
         return self.trial if self.is_trial(number) else None
 
     def _attempt_at(self, *, may_move: bool) -> float:
@@ -270,8 +301,28 @@ class Connector:
             return min(check_at, self.addresses.leader_at(present))
         return check_at
 
+    @property
+    def _standby_at(self) -> float:
+        """When to open a standby. Every other attempt has priority."""
+        is_served = self.present is not None and self.present.ready_at is not None
+        is_free = self.trial is None and not self.doubt.is_certain
+        return self.standby.due_at if is_served and is_free else NEVER
+
+    def _open_standby(self, now: float) -> None:
+        assert self.present is not None, "a standby without a present connection"
+        peer = self.trial = self.addresses.for_standby(self.present)
+        self.standby.postpone(now)
+        self._step(peer, now)
+        self.effects.connect.append((peer.number, peer.address))
+
     def _attempt(self, now: float, *, may_move: bool) -> None:
         """Start the attempt that is due."""
+        if self.doubt.is_certain and (standby := self.standby.take()):
+            self.trial, standby.is_standby = standby, False
+            self.standby.postpone(now)
+            self._step(standby, now)
+            self.effects.send.append((standby.number, _QUESTION_FRAME))
+            return
         present, addresses = self.present, self.addresses
         if present is None or self.doubt.is_certain:
             peer = addresses.next()
@@ -343,15 +394,21 @@ class Connector:
 
     def _over(self, peer: Peer, reason: str, now: float) -> None:
         """A connection, or an attempt, has ended."""
-        self.addresses.failed(peer, reason, now, self._session.leisure(now))
+        if peer is self.standby.peer:
+            self.standby.take()
+            self.standby.postpone(now)
+            return
+        if not peer.is_standby:
+            self.addresses.failed(peer, reason, now, self._session.leisure(now))
         if peer is self.trial:
             self.trial = None
             return
-        trial, self.trial = self.trial, None
+        trial, self.trial = self.trial or self.standby.take(), None
         self._sit(trial)
         self._session.left()
         self._session.suspend(reason)
         if trial is not None:
+            trial.is_standby = False
             trial.is_check = False  # no other cluster is known to answer at the same time
             self._settle(now)
             if self.is_greeted:

@@ -249,6 +249,8 @@ class SessionClient:
                     connector.heard(now, frame_type, decode(frame_type, body))
                     if connector.is_waiting:  # it has moved there, and checks are due
                         self.look()
+                elif connector.is_standby(number):
+                    connector.heard_standby(now, frame_type, decode(frame_type, body))
                 else:
                     return  # it was given up, perhaps by the frame before: what is lost comes again
         except RemoteProtocolError as error:

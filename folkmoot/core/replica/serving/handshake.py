@@ -88,6 +88,7 @@ class ClientHandshake:
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
                 "cancel": True,
+                "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)

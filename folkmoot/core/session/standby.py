@@ -1,0 +1,44 @@
+"""An idle connection to a second server, so that a failover needs no TLS handshake.
+
+Pure: no I/O, no clock, no randomness. Driven by `core/session/connector.py`.
+
+Hundreds of simultaneous handshakes can take longer than a session's timeout. Clients in a TLS crowd
+therefore do theirs in advance. A standby has no session, so a full server evicts it first.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.session.addresses import NEVER, Addresses, Peer
+
+_BACKOFF_MAX = 32
+
+
+class Standby:
+    """The standby connection, or when to open one."""
+
+    def __init__(self, addresses: Addresses) -> None:
+        self.peer: Peer | None = None
+        self._addresses = addresses
+        self._next_at = NEVER
+        self._backoff = 1
+
+    @property
+    def due_at(self) -> float:
+        """When to attempt a connection."""
+        return self._next_at if self.peer is None else NEVER
+
+    def plan(self, present: Peer, now: float) -> None:
+        """Decide whether the session, which is now on `present`, needs a standby."""
+        self._backoff, self._next_at = 1, NEVER
+        if self._addresses.needs_standby(present):
+            self._next_at = now + self._addresses.standby_delay_s()
+
+    def postpone(self, now: float) -> None:
+        """Back off after an attempt, or after losing the connection."""
+        self._next_at = max(self._next_at, now + self._backoff * self._addresses.standby_delay_s())
+        self._backoff = min(2 * self._backoff, _BACKOFF_MAX)
+
+    def take(self) -> Peer | None:
+        """Remove and return the connection."""
+        peer, self.peer = self.peer, None
+        return peer
