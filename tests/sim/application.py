@@ -45,7 +45,7 @@ OPEN_CALLS_MAX = 24
 class Call(Command):
     """A command of an application, and what it does with the answer."""
 
-    __slots__ = ("args", "begun_at", "client", "name", "then")
+    __slots__ = ("args", "begun_at", "client", "is_cancelled", "name", "then")
 
     def __init__(
         self,
@@ -61,7 +61,13 @@ class Call(Command):
         self.name = name
         self.args = args
         self.then = then
+        self.is_cancelled = False
         self.begun_at = client.world.scheduler.now
+
+    @property
+    def was_dropped(self) -> bool:
+        """Whether a server replaced it with the marker of a cancelled command."""
+        return str(self.error) == "cancelled"
 
     @property
     def was_decided(self) -> bool:
@@ -429,6 +435,7 @@ class Application:
             if self.client.core.pipeline.withdraw(call):
                 del self.pending[call]
             else:
+                call.is_cancelled = True
                 self.client.core.cancel(call)
                 self.client.wake()
 
@@ -456,7 +463,9 @@ class Application:
             return
         world.trace.count(f"commands {_outcome(error)}")
         world.trace.count("commands refused", int(isinstance(error, Overloaded)))
-        world.trace.count("commands cancelled", int(str(error).endswith("cancelled")))
+        if operation.was_dropped:
+            assert operation.is_cancelled, f"{operation.name} was dropped without being cancelled"
+            world.trace.count("commands cancelled")
         if error is None and operation.target.type_name in TABLES:
             world.trace.count(f"commands ok: {operation.target.type_name}")
         if operation.target.name == "left" and operation.was_decided:  # one of a pair

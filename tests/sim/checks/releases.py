@@ -63,7 +63,7 @@ class OneVersionAtATime(Checker):
             self.fail(f"servers {behind} have never run the new command in entry {index}")
 
     def answered(self, client: SimClient, call: Call) -> None:
-        if call.target.type_name != "till":
+        if call.target.type_name != "till" or call.was_dropped:
             return
         is_refused = isinstance(call.error, BadCommand)
         if call.name == "refund":
