@@ -46,6 +46,14 @@ def prompt_compactions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compacting, "ROOM_S", 0.2)
 
 
+@pytest.fixture
+def held_compactions() -> Iterator[pytest.MonkeyPatch]:
+    """Make the first shortage last: no compaction starts until `undo`."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(compacting.CompactionPolicy, "look", lambda self: None)
+        yield patch
+
+
 async def write_until_refused(
     users: folkmoot.Map[Any], first: int = 0, value: bytes = b"x" * 4000
 ) -> tuple[int, StorageFull]:
@@ -77,6 +85,7 @@ async def check_all_there(users: folkmoot.Map[Any], count: int, *, deleted: str)
     assert set(await users.keys()) == expected
 
 
+@pytest.mark.usefixtures("held_compactions")
 async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -94,15 +103,16 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
             count, error = await write_until_refused(users)
             assert files.free_bytes() > STORAGE.reserve_bytes // 2, "well before it was full"
             assert error.applied == "no"
-            assert f"reserve is {STORAGE.reserve_bytes}" in str(error)
+            reserve_bytes = int(str(error).partition("reserve is ")[2].split()[0])
+            assert 0 < reserve_bytes - STORAGE.reserve_bytes < count * 4000, "to copy the log"
             assert "server 1" in str(error)
             await refused_for_longer_than_a_session_lives(node, users, count)
             assert cluster.client.session_id == session_id
             grant.check()
             storage = node.status()["storage"]
             assert storage["low"]
-            assert storage["reserve_bytes"] == STORAGE.reserve_bytes
-            assert storage["free_bytes"] < CLEAR_FACTOR * STORAGE.reserve_bytes, "or it is not low"
+            assert storage["reserve_bytes"] == pytest.approx(reserve_bytes, abs=10_000)
+            assert storage["free_bytes"] < CLEAR_FACTOR * reserve_bytes, "or it is not low"
             # What reads, and what frees something, goes on.
             assert await users.get("user-0") == b"x" * 4000
             assert await hits.get() == 0
@@ -123,10 +133,8 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
                 pass
             await check_all_there(users, count + 1, deleted="user-0")
     said = [record.getMessage() for record in caplog.records]
-    low, *between, again = [text.partition(":")[0] for text in said]
+    low, again = [text.partition(":")[0] for text in said]
     assert (low, again) == ("the disk is low", "the disk has room again")
-    # The log fills this disk, so a copy of it does not fit. That is said once, if it came so far.
-    assert between in ([], ["a compaction was given up, so the log grows"])
     async with (
         Node(config, files=files) as node,
         folkmoot.open(f"folkmoot://{node.client_address}") as cluster,
@@ -135,7 +143,9 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
 
 
 @pytest.mark.usefixtures("prompt_compactions")
-async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_anew() -> None:
+async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_anew(
+    held_compactions: pytest.MonkeyPatch,
+) -> None:
     """Reproduces a disk that stayed low for ever: what filled it was held for a cursor, and who
     came to acknowledge it was refused.
     """
@@ -155,6 +165,7 @@ async def test_a_queue_that_filled_the_disk_is_worked_off_by_workers_that_start_
             with pytest.raises(StorageFull):
                 async with jobs.cursor("another"):
                     pass
+        held_compactions.undo()
         async with folkmoot.open(url, config=QUICK) as cluster:
             jobs = cluster.topic("jobs", codec="bytes", count=1)
             with anyio.fail_after(20):
@@ -183,6 +194,7 @@ async def test_the_jobs_that_filled_the_disk_can_be_taken() -> None:
         await write_when_there_is_room(cluster.map("users"), 0)
 
 
+@pytest.mark.usefixtures("held_compactions")
 async def test_all_that_reads_goes_on_while_the_disk_is_low() -> None:
     """Reproduces `items` that failed with StorageFull just when one asks what to delete: what is
     longer than a page is read behind a subscription.
@@ -293,6 +305,7 @@ async def refused_for_longer_than_a_session_lives(
     assert node.status()["last_index"] - before < 15, f"after {tries} tries"
 
 
+@pytest.mark.usefixtures("held_compactions")
 async def test_a_release_among_many_writers_gets_through(
     tmp_path: Path,
 ) -> None:
@@ -355,7 +368,7 @@ async def servers(small_disk: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIte
         await cluster.stop()
 
 
-RESERVE_BYTES = 3 << 20
+RESERVE_BYTES = 6 << 20
 
 
 def ballast(directory: Path) -> Path:

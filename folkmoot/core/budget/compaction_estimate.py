@@ -7,13 +7,23 @@ If that does not fit, the log only grows and deleting does not help.
 
     needed = records + uncompacted log - what the running compaction has written
 
-The configured reserve covers a normal amount of log, so that is left out. So are unacknowledged
+The log that the configured reserve covers (`normal_log_bytes`) is left out. So are unacknowledged
 answers and events: they change without any log, and `DiskBudget` counts their current size.
 """
 
 from __future__ import annotations
 
 from folkmoot.core.config import StorageConfig
+
+
+def _normal_log_bytes(config: StorageConfig) -> int:
+    usual_bytes = config.compaction_log_bytes + config.segment_bytes
+    if not config.reserve_bytes:
+        return usual_bytes
+    # A quarter is for records (`reserve_beside`), an eighth may be written between measurements,
+    # and sealing the active segment allocates another.
+    covered_bytes = config.reserve_bytes * 5 // 8 - config.log_room_bytes - config.segment_bytes
+    return min(usual_bytes, covered_bytes)
 
 
 class CompactionEstimate:
@@ -24,6 +34,9 @@ class CompactionEstimate:
 
     def __init__(self, config: StorageConfig) -> None:
         self._config = config
+        self.normal_log_bytes = _normal_log_bytes(config)
+        """The log between two compactions, as far as the configured reserve can hold a copy.
+        Negative for the smallest reserves, which do not even cover the fixed costs."""
         self.reset(0)
 
     def reset(self, unacked_bytes: int) -> None:
@@ -50,7 +63,7 @@ class CompactionEstimate:
     @property
     def backlog_bytes(self) -> int:
         """Uncompacted log beyond the normal amount; negative while compaction keeps up."""
-        return self._log_bytes - self._config.compaction_log_bytes - self._config.segment_bytes
+        return self._log_bytes - self.normal_log_bytes
 
     def needed_bytes(
         self, free_bytes: int, state_bytes: int, unacked_bytes: int, *, is_running: bool

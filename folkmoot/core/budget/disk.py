@@ -194,6 +194,11 @@ class DiskBudget(Reserve):
         """Return whether this much uncompacted log threatens the space for compacting it."""
         return 2 * log_bytes >= self._headroom_bytes
 
+    @property
+    def early_threshold_bytes(self) -> int:
+        """The log after which an early compaction is due. It starts when that segment ends."""
+        return max(self.compaction.normal_log_bytes - self._config.segment_bytes, 1)
+
     def log_retention(self, *, for_snapshot: bool) -> tuple[int, int]:
         """Return the bytes of log to retain: always, and at most for a follower that needs it.
 

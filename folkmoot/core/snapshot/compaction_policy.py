@@ -160,7 +160,7 @@ class CompactionPolicy:
             is_compacting=self._is_running,
         )
         if self._budget.must_compact_early(self._applied_bytes):
-            self._threshold = self._config.compaction_log_bytes
+            self._threshold = self._budget.early_threshold_bytes
         return events
 
     @property
