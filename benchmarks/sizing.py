@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import math
 
 import folkmoot
@@ -15,6 +16,11 @@ ELECTION_S = 1.0
 UNRESERVED_SESSIONS = 75_000
 
 
+def _round_down(maximum: float) -> float:
+    """Keep two significant digits, without overstating a maximum."""
+    return float(decimal.Context(2, decimal.ROUND_DOWN).create_decimal(f"{maximum:.12g}"))
+
+
 def requirements(results: Results, workers: int, timeout_s: float) -> dict[str, float]:
     def cost(workload: str, key: str) -> float:
         return results.median("folkmoot", workload, key)
@@ -22,12 +28,12 @@ def requirements(results: Results, workers: int, timeout_s: float) -> dict[str, 
     keep_alives = workers * KEEP_ALIVES_PER_TIMEOUT / timeout_s
     idle_cores = keep_alives * cost("sessions", "keep_alive_us") / 1e6
     lock_cores = workers / LOCK_INTERVAL_S * cost("C64l", "leader_us") / 1e6
-    reconnect_s = workers * cost("sessions", "reconnect_us") / 1e6
+    reconnect_s = workers * cost("sessions", "reconnect_us") / 1e6 / (1 - CORE_BUDGET)
     remaining = 1 - folkmoot.ClientConfig().drift_margin - 1 / KEEP_ALIVES_PER_TIMEOUT
     available_s = timeout_s * remaining - ELECTION_S
     clusters = max(
         (idle_cores + lock_cores) / CORE_BUDGET,
-        reconnect_s / (available_s * (1 - CORE_BUDGET)),
+        reconnect_s / available_s,
         workers / UNRESERVED_SESSIONS,
     )
     return {
@@ -36,9 +42,9 @@ def requirements(results: Results, workers: int, timeout_s: float) -> dict[str, 
         "Keep-alives per second": keep_alives,
         "Leader cores for keep-alives": idle_cores,
         "Leader cores for locks": lock_cores,
-        "Failover: CPU time to reconnect, s": reconnect_s,
-        "Failover: time available, s": available_s,
-        "Maximum workers per cluster": workers / clusters,
+        "Failover: time to reconnect on half a core, s": reconnect_s,
+        "Failover: time available, s": _round_down(available_s),
+        "Maximum workers per cluster": _round_down(workers / clusters),
         "Clusters needed": math.ceil(clusters),
     }
 
@@ -52,7 +58,7 @@ def table(results: Results) -> str:
 
 def rates(results: Results) -> str:
     writes, reads, locks = (
-        figure(CORE_BUDGET * 1e6 / results.median("folkmoot", name, "leader_us"), 2)
+        figure(_round_down(CORE_BUDGET * 1e6 / results.median("folkmoot", name, "leader_us")))
         for name in ("C64w", "C64r", "C64l")
     )
     return (
