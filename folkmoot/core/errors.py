@@ -470,4 +470,8 @@ def from_wire(code: str, message: str, data: object = None) -> FolkmootError:
         return error
     if issubclass(kind, CommandError):
         return kind(message, data)
+    if kind is StorageFull:  # The server's text is replicated state, so it is corrected here.
+        message = message.replace(
+            "(storage.reserve_bytes)", "(storage.reserve_bytes plus any extra space for compaction)"
+        )
     return kind(message)

@@ -105,6 +105,7 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
             assert error.applied == "no"
             reserve_bytes = int(str(error).partition("reserve is ")[2].split()[0])
             assert 0 < reserve_bytes - STORAGE.reserve_bytes < count * 4000, "to copy the log"
+            assert "storage.reserve_bytes plus" in str(error)
             assert "server 1" in str(error)
             await refused_for_longer_than_a_session_lives(node, users, count)
             assert cluster.client.session_id == session_id

@@ -119,6 +119,9 @@ _TLS_MISMATCH = "client and server must both use TLS, with the same CA; see docs
 # of an older release.
 _HINT_BY_CAUSE = {
     OTHER_RELEASE: _RELEASES,
+    "sessions_max": (
+        "`folkmoot status --sessions` lists the sessions, and `folkmoot session end ID` ends one"
+    ),
     TLS_HINT: "`folkmoot certs issue client NAME` creates a certificate; see docs/security.md",
     "; clients connect to ": "use the server's client address in --url or FOLKMOOT_URL",
     "shared:///": "its server runs while a process has it open, and logs to .shared/server.log",

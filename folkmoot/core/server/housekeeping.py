@@ -213,7 +213,9 @@ class Housekeeping:
         except StorageFull as error:
             if not self._has_lacked_room:  # it is tried again and again
                 log.warning(
-                    "a compaction was given up, so the log grows: %s. Free some room", error
+                    "a compaction was given up, so the log grows: %s. It is retried "
+                    "automatically; free disk space if `folkmoot status` keeps showing a low disk",
+                    error,
                 )
             self._has_lacked_room = True
             self._give_up()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli.common.exits import ExitCode, failure_of
+from folkmoot.cli.common.exits import ExitCode, NoSession, failure_of
 from folkmoot.core import errors
 
 
@@ -107,6 +107,13 @@ def test_a_machine_that_is_missing_is_the_command_lines_fault_so_that_systemd_st
     unit = (Path(__file__).parents[3] / "deploy" / "systemd" / "folkmoot.service").read_text()
     (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)$", unit, re.M)
     assert str(int(failure.exit_code)) in listed.split()
+
+
+def test_the_hint_at_the_session_limit_says_how_to_end_one() -> None:
+    failure = failure_of(NoSession("there are 4 sessions, as many as sessions_max allows"))
+    assert failure is not None
+    assert "status --sessions" in failure.hint
+    assert "session end" in failure.hint
 
 
 def test_a_bug_is_not_dressed_up() -> None:
