@@ -22,7 +22,8 @@ from unittest import mock
 
 import attrs
 
-from folkmoot.core.config import LimitsConfig
+from folkmoot.core.budget import disk
+from folkmoot.core.config import LimitsConfig, StorageConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.protocol.levels import higher
@@ -125,7 +126,12 @@ class Conversation:
 
     def run(self, steps: Sequence[int] = range(1, STEPS + 1)) -> Report:
         """Take these steps. In some conversations the end of a session takes several batches."""
-        with mock.patch.object(context, "LOSS", context.TOLD_MAX // 3 if self.seed % 2 else 1):
+        # Throttle a full disk at the default rate. With these segments it is a few bytes a second.
+        scale = STORAGE.segment_bytes / StorageConfig().segment_bytes
+        with (
+            mock.patch.object(context, "LOSS", context.TOLD_MAX // 3 if self.seed % 2 else 1),
+            mock.patch.object(disk, "_SEGMENT_S", scale * disk._SEGMENT_S),
+        ):
             return self._run(steps)
 
     def _run(self, steps: Sequence[int]) -> Report:

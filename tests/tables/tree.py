@@ -48,5 +48,8 @@ async def use(cluster: Any, other: Any) -> None:
 
 
 TABLE = table_of_kin(
-    use, more, frees={"cut", "cut_leaf"}, idle=[("grow", ["/x/y", b""]), ("cut", ["x", True])]
+    use,
+    more,
+    frees={"cut", "cut_leaf"},
+    idle=[("grow", ["/x/y", b""]), ("cut", ["x", True]), ("cut_leaf", ["x", -1])],
 )

@@ -18,7 +18,7 @@ from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
-from folkmoot.core.storage import compaction, compaction_plan
+from folkmoot.core.storage import compaction
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from tests.core.storage.history import Contents, contents, equal, small_steps, trim
@@ -145,7 +145,9 @@ class Cleaning(Compacting):
 
 
 def test_on_a_low_disk_cleaning_waits_for_a_reader(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compaction_plan, "CLEAR_FACTOR", 1 << 60)  # any disk is low
+    monkeypatch.setattr(
+        "folkmoot.core.budget.disk.margin", lambda reserve: reserve << 60
+    )  # any disk is low
     work = Cleaning()
     store, files = work.store, work.store.snapshot.items_files
     entries = [one.entry for one in files]

@@ -17,6 +17,9 @@ from folkmoot.core.protocol.batch import BATCH_HEADER, COMMANDS_HEADER, Group, K
 
 BURST_S = 1.0
 """Unused allowance accumulates for at most this long."""
+SMALL_BYTES = 256
+SMALL_SHARE = 0.5
+"""Small frames, such as releases, keep this share of the rate after a large one overdraws it."""
 
 
 class CommandThrottle:
@@ -27,6 +30,7 @@ class CommandThrottle:
         """By session, then by (first sequence, count): servers resend what is not answered."""
         self._allowance = 0.0
         """Bytes that may pass now. One frame may overdraw it, so no frame is too large."""
+        self._small_allowance = 0.0
         self._refilled_at = -math.inf
 
     def admit(self, groups: Iterable[Group], bytes_per_s: float, now: float) -> list[Group]:
@@ -36,6 +40,8 @@ class CommandThrottle:
             return [*(group for queue in waiting.values() for group in queue.values()), *groups]
         earned = (now - self._refilled_at) * bytes_per_s
         self._allowance = min(self._allowance + earned, BURST_S * bytes_per_s)
+        small = self._small_allowance + SMALL_SHARE * earned
+        self._small_allowance = min(small, SMALL_SHARE * BURST_S * bytes_per_s)
         self._refilled_at = now
         admitted, others = [], []
         for group in groups:
@@ -44,11 +50,21 @@ class CommandThrottle:
                 self.waiting.setdefault(session_id, OrderedDict())[first, group.count] = group
             else:
                 others.append(group)
-        while self.waiting and self._allowance > 0:
-            session_id = next(iter(self.waiting))
+        while (session_id := self._next_session()) is not None:
             queue = self.waiting.pop(session_id)
             admitted.append(queue.popitem(last=False)[1])
-            self._allowance -= BATCH_HEADER.size + len(admitted[-1].payload)
+            cost = BATCH_HEADER.size + len(admitted[-1].payload)
+            if self._allowance <= 0:
+                self._small_allowance -= cost
+            self._allowance -= cost
             if queue:
                 self.waiting[session_id] = queue
         return admitted + others
+
+    def _next_session(self) -> int | None:
+        """Return the first session whose next frame may pass."""
+        if self._allowance > 0 or self._small_allowance > 0:
+            for session_id, queue in self.waiting.items():
+                if self._allowance > 0 or len(next(iter(queue.values())).payload) <= SMALL_BYTES:
+                    return session_id
+        return None
