@@ -23,7 +23,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.api.url import SCHEME, SECURE_SCHEME, addresses_of, check_secure
+from folkmoot.api.url import SCHEME, SECURE_SCHEME, addresses_of
 from folkmoot.core.config import ClientConfig, Member, NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
@@ -426,10 +426,14 @@ def _join_addresses(given: Given, tls_directory: str) -> Given:
     if not url:
         return given
     try:
-        check_secure(url, tls_directory)
         addresses = addresses_of(url if url.startswith((SCHEME, SECURE_SCHEME)) else SCHEME + url)
     except UsageError as error:
         raise ConfigError(f"join.addresses: {error} (from {given.origin})") from None
+    if url.startswith(SECURE_SCHEME) and not tls_directory:
+        raise ConfigError(
+            f"join.addresses: {url!r} needs a certificate for this server: pass --tls DIR or set "
+            f"tls.directory (from {given.origin})"
+        )
     return Given(",".join(addresses), given.origin)
 
 

@@ -26,6 +26,8 @@ LINES = [
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
     "access ls; token ls",
+    "add tags red --kind set; codec tags; export tags; ids i next; value v set 1",
+    "counter bounded add 1; configure bounded bounds=0,9",
     "status --sessions; leader show; leader transfer; member ls; drain 3; drain 3 --undo",
 ]
 
@@ -44,7 +46,7 @@ def run(url: str, line: str, code: int = 0, **environment: str) -> str:
     with pytest.MonkeyPatch.context() as patch:
         for name, value in environment.items():
             patch.setenv(name, value)
-        if {"--", "server", "bench", "watch"} & {*words}:
+        if {"--", "server", "bench", "watch", "export"} & {*words}:
             done = subprocess.run([*PROGRAM, *words], input="", capture_output=True, text=True)
             found, text = done.returncode, done.stdout + done.stderr
         else:
@@ -72,6 +74,7 @@ def first_line(process: subprocess.Popen[str]) -> str:
 def test_none_is_forgotten() -> None:
     tried = {line.split()[0] for lines in LINES for line in lines.split(";")}
     below = {"sub", "cron", "unlock", "up", "server", "snapshot", "recover", "keyring", "session"}
+    below |= {"import"}
     below |= {"check"}  # in test_monitoring.py
     below |= {"doctor", "debug"}  # in test_doctor.py
     local = {"demo", "log", "certs", "config", "completion", "version"}
@@ -155,3 +158,9 @@ def test_keyring_status(cluster: LocalCluster, tmp_path: Path) -> None:
 def test_session(cluster: LocalCluster) -> None:
     for verb in "show", "end":
         assert "no session 999999999" in run(cluster.url, f"session {verb} 999999999", 1)
+
+
+def test_import(cluster, tmp_path):
+    (tmp_path / "flags.json").write_text('{"colour": "red"}')
+    run(cluster.url, f"import {tmp_path}/flags.json --into flags")
+    assert "red" in run(cluster.url, "get flags colour")
