@@ -70,3 +70,8 @@ def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_lead
         duration_s=14.0, disk_bytes=640 << 10, compacts=True, prefer_leader=prefer_leader
     )
     simulate(options, lambda world: world.scheduler.at(3.0, starve, world))
+
+
+@pytest.mark.slow
+def test_a_low_follower_removes_the_replaced_snapshot_before_it_appends():
+    assert simulate(Options.draw(5175, changes="small-disks")).counts["snapshots installed"]

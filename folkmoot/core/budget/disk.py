@@ -165,6 +165,10 @@ class DiskBudget(Reserve):
         self.compaction.compacted()
         self.awaits_trim = self.must_pause_appends
 
+    def snapshot_installed(self) -> None:
+        """Note a received snapshot. A low disk pauses until the files it replaces are removed."""
+        self.must_pause_appends = self.awaits_trim = self.shortage is not None
+
     def trimmed(self) -> None:
         """Note that the removal which `awaits_trim` asks for is complete."""
         self.awaits_trim, self._was_reclaimed = False, True

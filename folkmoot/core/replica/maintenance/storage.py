@@ -69,6 +69,8 @@ class StorageMaintenance:
             state = snapshots.install.take(applicable)
             if state is not None:
                 self._go_over(state)
+                self._measure(now)
+                self._reserves.disk.snapshot_installed()
         self._compact(now)
         self.is_compacting = self._compacting.is_due or self._compacting.is_slicing
         self.is_installing = self._is_exchanging and snapshots.install.is_writing
@@ -155,5 +157,5 @@ class StorageMaintenance:
         self.hold_compaction()
         self._local.raft.applied(state.index)
         # The files of the snapshot that it replaced.
-        self._storage.post(Sweep(), lambda _: None)
+        self._storage.post(Sweep(), lambda _: self._reserves.disk.trimmed())
         self._local.trace(SnapshotTaken(state.index))
