@@ -75,3 +75,8 @@ def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_lead
 @pytest.mark.slow
 def test_a_low_follower_removes_the_replaced_snapshot_before_it_appends():
     assert simulate(Options.draw(5175, changes="small-disks")).counts["snapshots installed"]
+
+
+@pytest.mark.slow
+def test_a_paused_follower_still_acknowledges_keep_alives():
+    assert simulate(Options.draw(6057, changes="small-disks")).counts["compactions installed"]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Role
 from folkmoot.core.raft.messages import Append
@@ -102,6 +103,8 @@ class StorageMaintenance:
         last_index = self._local.raft.last_index
         if not (isinstance(message, Append) and message.batches) or message.prev_index > last_index:
             return False
+        if all(group.kind != Kind.COMMANDS for one in message.batches for group in one.groups):
+            return False  # keep-alives take little space, and clients here wait for them
         may_be_needed = message.commit_index <= last_index
         return not (may_be_needed and self._reserves.disk.is_throttling(self.shortage(now)))
 
