@@ -245,6 +245,8 @@ def is_a_moment(frame: FrameType, event: str) -> bool:
     code, caller = frame.f_code, frame.f_back
     if code.co_name in ("__del__", "<genexpr>", "remove", "_remove"):
         return False
+    if code.co_qualname == "finalize.__call__":
+        return False
     if event == "return" and caller is not None:
         return dis.opname[caller.f_code.co_code[caller.f_lasti]] == "CALL_FUNCTION_EX"
     return event in ("call", "c_return")
