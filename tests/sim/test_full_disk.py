@@ -80,3 +80,9 @@ def test_a_low_follower_removes_the_replaced_snapshot_before_it_appends():
 @pytest.mark.slow
 def test_a_paused_follower_still_acknowledges_keep_alives():
     assert simulate(Options.draw(6057, changes="small-disks")).counts["compactions installed"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [7068, 7206])
+def test_deletes_rescue_a_leader_whose_compaction_does_not_fit(seed):
+    assert simulate(Options.draw(seed, changes="small-disks")).counts["compactions installed"]

@@ -42,6 +42,8 @@ class CompactionEstimate:
     def reset(self, unacked_bytes: int) -> None:
         """Start from a restored snapshot that holds this much unacknowledged data."""
         self._log_bytes = self._frozen_bytes = 0
+        self.did_not_fit = False
+        """The last compaction was abandoned, so only deletes can make the next one fit."""
         self._saved_unacked_bytes = self._frozen_unacked_bytes = unacked_bytes
         self._idle_bytes = 0
         """Free space when no compaction was running, less the log applied since."""
@@ -57,6 +59,7 @@ class CompactionEstimate:
 
     def compacted(self) -> None:
         """Note that the frozen state is now the installed snapshot."""
+        self.did_not_fit = False
         self._log_bytes -= self._frozen_bytes
         self._frozen_bytes, self._saved_unacked_bytes = 0, self._frozen_unacked_bytes
 

@@ -32,6 +32,8 @@ _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
 _THROTTLE_S = 8
 """Throttled commands would use their space in this long. The rate falls as the space shrinks."""
+_RESCUE_S = 32
+"""The same for the space held for a compaction, once that has turned out not to fit."""
 _SEGMENT_S = 1024
 """At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
 
@@ -144,6 +146,8 @@ class DiskBudget(Reserve):
             space = DiskSpace(self._config, free_bytes - unacked_bytes)
             slack_bytes = space.spare_bytes - needed_bytes
             rate = self._command_rate(slack_bytes)
+            if self.compaction.did_not_fit:
+                rate = max(rate, (space.spare_bytes - self._margin_bytes) / _RESCUE_S)
             self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
             is_behind = is_compacting and self.compaction.backlog_bytes > 0
             self.must_pause_appends |= is_behind and slack_bytes < self._margin_bytes

@@ -248,6 +248,7 @@ class CompactionPolicy:
     def _compacted(self, index: int, records_bytes: int | None) -> None:
         self._is_running = False
         if records_bytes is None:
+            self._estimate.did_not_fit = True
             self._retry_at = 0.0  # the next `tick` says when
             return
         self.index = index
