@@ -353,8 +353,7 @@ class CommandRunner:
         """Say that this server stops at a type that it does not know.
 
         The server that took the command knows the type (core/replica/serving/admission.py), and so
-        may
-        others: a refusal would let the state here differ from theirs in silence.
+        may others: a refusal would let the state here differ from theirs in silence.
         """
         index, (reference, _, args, *_) = self._context.index, operation
         name, type_name, *_ = args if reference == DIRECTORY else reference

@@ -22,10 +22,8 @@ listing of a map that is longer than one page are made alike:
     1. subscribe, unless that still stands; all changes after some revision s come as events
     2. read the state, in pages if need be, each read at some index r >= s
     3. the events up to r have arrived before that answer (core/protocol/client_frames.py), so the
-    buffer
-       holds all that happened in (s, r]: fold them into the pages that were read before, and drop
-       those that this page has seen; what is left in the buffer comes after r, and is for the
-       reader
+       buffer holds all changes in (s, r]: apply them to the earlier pages, and drop those that
+       this page already includes; the rest of the buffer comes after r, and is for the reader
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ class ConnectionTable:
         self.origins[connection.origin] += 1
 
     def refuse(self, connection: ClientConnection, error: FolkmootError) -> None:
-        """Say why, and close."""
+        """Send the error to the client, and close its connection."""
         connection.send(FrameType.REFUSED, error.code, Exception.__str__(error))
         connection.flush()
         connection.link.close(str(error))
@@ -56,14 +56,12 @@ class ConnectionTable:
             forget(connection)
 
     def send_away(self, count: int) -> None:
-        """Have so many clients go elsewhere with their sessions."""
+        """Disconnect up to `count` clients, which resume their sessions on other servers."""
         for connection in list(self.by_session.values())[:count]:
             self.refuse(connection, Unavailable("this server is drained"))
 
     def cluster_begun(self) -> None:
-        """Have all clients connect again: they have not been told yet which cluster this is, and
-        would go on in another one.
-        """
+        """Make clients reconnect, so that they learn the ID of the newly founded cluster."""
         for connection in list(self.connections):
             if connection.greeted:
                 self.refuse(connection, Unavailable("the cluster has just begun: connect again"))
