@@ -12,9 +12,6 @@ from typing import Protocol
 
 from folkmoot.core.session.addresses import NEVER
 
-_SWEEP_AT = 32
-"""Small, because a finished call keeps its arguments and its result, which can be a whole page."""
-
 
 class Pending(Protocol):
     """Something that a caller waits for with a timeout."""
@@ -38,7 +35,8 @@ class Timeouts:
         self.due = NEVER
         """When to run next."""
         self._numbers = itertools.count()
-        self._sweep_at = _SWEEP_AT
+        self._sweep_at = 0
+        """Has no minimum: finished calls hold their results and slow the garbage collector."""
 
     def add(self, at: float, pending: Pending) -> bool:
         """Call `pending.run_out()` at that time; tell whether this is the earliest now."""
@@ -46,7 +44,7 @@ class Timeouts:
         if len(heap) >= self._sweep_at:
             heap[:] = [entry for entry in heap if not entry[2].done]
             heapq.heapify(heap)
-            self._sweep_at = max(_SWEEP_AT, 2 * len(heap))
+            self._sweep_at = 2 * len(heap)
         entry = (at, next(self._numbers), pending)
         heapq.heappush(heap, entry)
         self.due = heap[0][0]

@@ -65,4 +65,4 @@ def test_sequential_calls_retain_few_results():
         caller = Caller(1e9, [], is_done=True)
         timeouts.add(1e9, caller)
         kept.add(caller)
-    assert len(kept) <= 32
+    assert len(kept) == 1
