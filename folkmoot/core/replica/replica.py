@@ -91,6 +91,10 @@ APPLY_ENTRIES_PER_TURN = 2048
 APPLY_S = 0.05
 """A turn applies about this much, so that catching up never starves heartbeats (bug K1): entries
 may be tiny, and a few may be told to very many."""
+DEFER_ENTRIES = 32
+DEFER_S = 0.03
+"""A busy follower without clients applies once per this many entries or seconds. Applying several
+entries together takes less CPU time than applying one after each sync."""
 
 
 class Replica:
@@ -148,8 +152,9 @@ class Replica:
         self._told_leader: NodeId | None = None
         self._wants_commit = False
         """Whether clients of this server may wait for what is to be applied."""
-        self._is_syncing = False
-        """The loop syncs what this turn writes, and nothing else happens before `settle`."""
+        self._defers_apply = False
+        """Entries that no client waits for are left to `settle`, or to the next turn."""
+        self._defer_until = self.due_at
         self.applicable = 0
         """The last entry that is committed, and durable here."""
         self.storage_tasks = StorageMaintenance(
@@ -356,8 +361,14 @@ class Replica:
 
         After most writes a leader has nothing to say before its followers have answered, and a
         follower nothing but its reply. Then there is time to apply what no client here waits for.
+        A follower may leave that to a later turn, at the latest to the one for the next heartbeat.
         """
-        self._is_syncing = False
+        self._defers_apply = (
+            now < self._defer_until
+            and not self._wants_commit
+            and self.raft.state.leader != self.node_id
+            and self.applicable - self.local.multiplexer.index < DEFER_ENTRIES
+        )
         self._pass_on(now)
         # A disk that took long is a stall as any other: the next turn has to see that it is late.
         was_due = min(self.due_at, now)
@@ -371,7 +382,7 @@ class Replica:
         What is not about operations costs an ordinary turn nothing: see `Maintenance`.
         """
         self.counts.turns += 1
-        self._is_syncing = False
+        self._defers_apply = False
         clients, maintenance, state = self.clients, self.maintenance, self.raft.state
         if clients.backlog.waiting:
             clients.backlog.turn(now, clients.frames)
@@ -392,7 +403,7 @@ class Replica:
                 self._flush_peers()
             if clients.answers.unflushed:
                 clients.answers.flush()
-        is_behind = not self._is_syncing and self._is_behind  # else `settle` looks
+        is_behind = not self._defers_apply and self._is_behind  # else `settle` looks
         self.due_at = now if is_behind else max(self.timer.due_at, now)
 
     def _pass_on(self, now: float) -> None:
@@ -407,7 +418,7 @@ class Replica:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
         # The leader waits for the sync: what no client waits for, `settle` applies behind that.
-        if (is_waited_for or not self._is_syncing) and self._is_behind_log:
+        if (is_waited_for or not self._defers_apply) and self._is_behind_log:
             self._apply_committed(now)
             if self.maintenance.awaits_office and self.raft.is_leader_ready:
                 self.timer.look()  # what has waited for that can be proposed
@@ -425,9 +436,10 @@ class Replica:
     def _is_behind(self) -> bool:
         """Whether there is more to do than one turn takes."""
         clients, own = self.clients, self.outstanding
+        has_unapplied = self.local.multiplexer.index < self.applicable
         return bool(
             clients.answers.is_behind
-            or (self.local.multiplexer.index < self.applicable and self._is_behind_log)
+            or (has_unapplied and not self._defers_apply and self._is_behind_log)
             or ((own.waiting or own.first) and self.router.is_behind)
             or (clients.backlog.waiting and clients.backlog.is_due)
         )
@@ -464,7 +476,7 @@ class Replica:
                     entries += batch.last_index - batch.first_index + 1
             if self.reserves.wrote(size_bytes, entries):
                 self.timer.look()
-            self._is_syncing = self.storage.submit(ready.writes)
+            self._defers_apply = self.storage.submit(ready.writes)
         for read in ready.log_reads:
             batches = self.storage.read(read.first_index, read.bytes_max)
             self.raft.log_read(read.peer, batches)
@@ -499,6 +511,7 @@ class Replica:
         """Apply what is committed and durable here, at most so much that the turn stays short."""
         commit_index, begin = self.applicable, self.local.multiplexer.index
         applied_bytes, ends_at = 0, now + APPLY_S
+        self._defer_until = now + DEFER_S
         compacting, maintenance, is_late = self.compacting, self.maintenance, False
         log, applied_at = self.raft.state.log, now
         while self.local.multiplexer.index < commit_index and not is_late:
