@@ -92,6 +92,7 @@ class Desk:
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
         self.state_bytes = store.state_bytes
+        self.log_bytes_after = store.log_bytes_after
         self.received: Callable[[], StoredSnapshot] = store.incoming.read_back
         self.free_bytes = store.free_bytes
         self.status = store.status

@@ -140,9 +140,13 @@ class SimDisk:
         """Up to where the log can be given up."""
         return self.store.trim_target(keep_bytes, keep_bytes_max, needed)
 
-    def wants_cleaning(self) -> bool:
+    def wants_cleaning(self, *, minimize: bool = False) -> bool:
         """Whether another compaction, at the same index, would make room."""
-        return self.store.wants_cleaning()
+        return self.store.wants_cleaning(minimize=minimize)
+
+    def log_bytes_after(self, index: int) -> int:
+        """Return the size of the log after `index`."""
+        return self.store.log_bytes_after(index)
 
     def state_bytes(self) -> int:
         """The size of the file that each compaction writes anew."""

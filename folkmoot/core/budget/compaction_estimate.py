@@ -42,11 +42,13 @@ class CompactionEstimate:
     def reset(self, unacked_bytes: int) -> None:
         """Start from a restored snapshot that holds this much unacknowledged data."""
         self._log_bytes = self._frozen_bytes = 0
+        self.unapplied_bytes = 0
+        """Log that was on disk but not applied at the last measurement."""
         self.did_not_fit = False
         """The last compaction was abandoned, so only deletes can make the next one fit."""
         self._saved_unacked_bytes = self._frozen_unacked_bytes = unacked_bytes
         self._idle_bytes = 0
-        """Free space when no compaction was running, less the log applied since."""
+        """The most free space seen during this compaction, less the log applied since."""
 
     def applied(self, size_bytes: int) -> None:
         """Count applied log."""
@@ -60,13 +62,14 @@ class CompactionEstimate:
     def compacted(self) -> None:
         """Note that the frozen state is now the installed snapshot."""
         self.did_not_fit = False
+        self._idle_bytes = 0  # the next one may begin before the next measurement
         self._log_bytes -= self._frozen_bytes
         self._frozen_bytes, self._saved_unacked_bytes = 0, self._frozen_unacked_bytes
 
     @property
     def backlog_bytes(self) -> int:
         """Uncompacted log beyond the normal amount; negative while compaction keeps up."""
-        return self._log_bytes - self.normal_log_bytes
+        return self._log_bytes + self.unapplied_bytes - self.normal_log_bytes
 
     def needed_bytes(
         self, free_bytes: int, state_bytes: int, unacked_bytes: int, *, is_running: bool
@@ -76,9 +79,9 @@ class CompactionEstimate:
         Unacknowledged data is weighed as memory, which exceeds its size in a file. So no more of it
         is subtracted here than the budget currently counts.
         """
-        if not is_running:
-            self._idle_bytes = free_bytes
-        written_bytes = max(self._idle_bytes - free_bytes, 0)
+        free_bytes += self.unapplied_bytes  # the compaction did not write these
+        self._idle_bytes = max(self._idle_bytes, free_bytes) if is_running else free_bytes
+        written_bytes = self._idle_bytes - free_bytes
         needed_bytes = max(state_bytes - min(self._saved_unacked_bytes, unacked_bytes), 0)
         needed_bytes += max(self.backlog_bytes, 0)
         return max(needed_bytes - written_bytes, 0)

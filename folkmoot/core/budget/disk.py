@@ -13,6 +13,7 @@ The reserve is `storage.reserve_bytes`, and grows when the next compaction needs
 
 from __future__ import annotations
 
+import math
 from typing import ClassVar
 
 import attrs
@@ -30,6 +31,8 @@ TRANSFER_LOG_RATIO = 1
 stops growing when it has taken half of that space."""
 _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
+_MARGIN_STEPS = 8
+"""A low disk is measured this often per margin of log, so that a pause begins in time."""
 _THROTTLE_S = 8
 """Throttled commands would use their space in this long. The rate falls as the space shrinks."""
 _RESCUE_S = 32
@@ -94,15 +97,22 @@ class DiskSpace:
             return None
         return StorageFull(
             f"{missing_bytes} bytes are missing of it, and {max(self.spare_bytes, 0)} are free "
-            "here beside what the log needs"
+            "here beside what the log needs; free space on this disk, delete data, or replace "
+            "this member"
         )
 
-    def rewrite_allowance(self, state_bytes: int = 0, log_bytes: int = 0) -> RewriteAllowance:
-        """Return the allowance of a compaction that also writes a state file and copies log."""
+    def rewrite_allowance(
+        self, state_bytes: int = 0, log_bytes: int = 0, *, minimize: bool = False
+    ) -> RewriteAllowance:
+        """Return the allowance of a compaction that also writes a state file and copies log.
+
+        With `minimize`, it reclaims all that it can, however much is free.
+        """
         config = self._config
         room_bytes = max(self.spare_bytes - state_bytes - log_bytes, 0)
         resume_bytes = config.reserve_beside(state_bytes) + margin(config.reserve_bytes)
-        return RewriteAllowance(room_bytes, room_bytes // 2, resume_bytes - self._free_bytes)
+        deficit_bytes = math.inf if minimize else resume_bytes - self._free_bytes
+        return RewriteAllowance(room_bytes, room_bytes // 2, deficit_bytes)
 
 
 class DiskBudget(Reserve):
@@ -114,8 +124,10 @@ class DiskBudget(Reserve):
         self._config = config
         self._headroom_bytes = 0
         self._has_warned = False
+        self.must_compact_now = False
+        """A late compaction still fits, with the segment that it seals, but soon would not."""
         self.must_pause_appends = False
-        """As a follower, accept no entries: they would take the space of the running compaction."""
+        """As a follower, accept no entries: they would take the space of the next compaction."""
         self.awaits_trim = self._was_reclaimed = False
         self._observed_backlog_bytes = self.compaction.backlog_bytes
 
@@ -125,14 +137,18 @@ class DiskBudget(Reserve):
         *,
         state_bytes: int = 0,
         unacked_bytes: int = 0,
+        unapplied_bytes: int = 0,
         is_compacting: bool = False,
+        is_replaying: bool = False,
     ) -> list[TraceEvent]:
         """Take a measurement, and return the events to log.
 
         `state_bytes` is the size of the file that every compaction rewrites. `unacked_bytes` are
         answers and events that clients have not acknowledged. They count twice: every snapshot
-        holds them, and the log may grow by as much before the next one.
+        holds them, and the log may grow by as much before the next one. `is_replaying` means that
+        the log found at startup is being applied, which starts a compaction without new entries.
         """
+        self.compaction.unapplied_bytes = unapplied_bytes
         usable_bytes = max(free_bytes - 2 * unacked_bytes, 0)
         needed_bytes = self.compaction.needed_bytes(
             usable_bytes, state_bytes, unacked_bytes, is_running=is_compacting
@@ -141,7 +157,7 @@ class DiskBudget(Reserve):
         self._headroom_bytes = usable_bytes - self.reserve_bytes
         events = self._update(usable_bytes)
         self._was_reclaimed, self._observed_backlog_bytes = False, self.compaction.backlog_bytes
-        self.must_pause_appends = self.awaits_trim
+        self.must_compact_now = is_urgent = False
         if self.shortage is not None and self.shortage.is_spent:
             space = DiskSpace(self._config, free_bytes - unacked_bytes)
             slack_bytes = space.spare_bytes - needed_bytes
@@ -149,8 +165,11 @@ class DiskBudget(Reserve):
             if self.compaction.did_not_fit:
                 rate = max(rate, (space.spare_bytes - self._margin_bytes) / _RESCUE_S)
             self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
-            is_behind = is_compacting and self.compaction.backlog_bytes > 0
-            self.must_pause_appends |= is_behind and slack_bytes < self._margin_bytes
+            is_urgent = self.compaction.backlog_bytes > 0 and slack_bytes < self._margin_bytes
+            self.must_compact_now = is_urgent and slack_bytes >= self._config.segment_bytes
+        self.must_pause_appends = self.awaits_trim or (
+            is_urgent and (is_compacting or is_replaying)
+        )
         if self.shortage is None:
             self._has_warned = False
         elif not (self.can_compact or self._has_warned):
@@ -164,6 +183,13 @@ class DiskBudget(Reserve):
         replayed_bytes = self.compaction.backlog_bytes - self._observed_backlog_bytes
         return self._was_reclaimed or replayed_bytes >= 2 * self.measure_bytes
 
+    @property
+    def next_measure_bytes(self) -> float:
+        """The log that may be written before the next measurement."""
+        if self.shortage is None:
+            return self.measure_bytes
+        return min(self.measure_bytes, self._margin_bytes / _MARGIN_STEPS)
+
     def compacted(self) -> None:
         """Note a finished compaction. A pause lasts until the log that it replaces is removed."""
         self.compaction.compacted()
@@ -172,6 +198,10 @@ class DiskBudget(Reserve):
     def snapshot_installed(self) -> None:
         """Note a received snapshot. A low disk pauses until the files it replaces are removed."""
         self.must_pause_appends = self.awaits_trim = self.shortage is not None
+
+    def reclaimed(self) -> None:
+        """Note that files were removed."""
+        self._was_reclaimed = True
 
     def trimmed(self) -> None:
         """Note that the removal which `awaits_trim` asks for is complete."""

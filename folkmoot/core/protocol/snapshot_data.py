@@ -132,6 +132,8 @@ class Frozen:
     """Records that are new or changed since the last freeze; None: there is none any more."""
     trim: Trim
     """May be called from another thread."""
+    minimize: bool = False
+    """Also rewrite files with few dead entries, because a snapshot transfer lacks space."""
 
 
 @attrs.define(eq=False)

@@ -32,7 +32,7 @@ class SpaceMonitor:
         self.memory = memory
         self.shortage: Shortage | None = None
         """What is low on this server; the disk, if both are."""
-        self._measure_bytes = min(disk.measure_bytes, memory.measure_bytes)
+        self._measure_bytes = min(disk.next_measure_bytes, memory.measure_bytes)
         self._measure_at = -math.inf
         self._written_bytes = 0
         self._must_announce = False
@@ -55,6 +55,7 @@ class SpaceMonitor:
         was_low = self.shortage is not None
         self.shortage = self.disk.shortage or self.memory.shortage
         self._measure_at, self._written_bytes = now + MEASURE_S, 0
+        self._measure_bytes = min(self.disk.next_measure_bytes, self.memory.measure_bytes)
         self._must_announce = self._must_announce or was_low or self.shortage is not None
 
     def deadline(self) -> float:

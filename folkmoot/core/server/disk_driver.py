@@ -47,6 +47,7 @@ class DiskDriver:
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
         self.state_bytes = store.state_bytes
+        self.log_bytes_after = store.log_bytes_after
         self.post = self._housekeeping.post
         self.answers = self._housekeeping.done
         """Those to what was posted beside the log, until `take_answers`."""

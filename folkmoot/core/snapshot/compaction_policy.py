@@ -51,8 +51,12 @@ TRIM_S = 1.0
 """How often it is looked whether log can be given up."""
 RETRY_S = 5.0
 """After a compaction that a full disk ended, the next is tried this much later."""
+_TRANSFER_RETRY_FACTOR = 6
+"""A server that needs a snapshot waits longer, so that the next offer finds the space unused."""
 ROOM_S = 10.0
 """While the disk is low a compaction is begun this often, if anything was applied meanwhile."""
+MINIMIZE_S = 5.0
+"""Compactions reclaim all that they can for this long after a snapshot did not fit."""
 
 
 class CompactionPort(Protocol):
@@ -64,11 +68,14 @@ class CompactionPort(Protocol):
     def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
         """Up to where the log can be given up, if anything of it can."""
 
-    def wants_cleaning(self) -> bool:
+    def wants_cleaning(self, *, minimize: bool = False) -> bool:
         """Whether another compaction, at the same index, would turn what is dead into room."""
 
     def free_bytes(self) -> int:
         """The free space on the disk."""
+
+    def log_bytes_after(self, index: int) -> int:
+        """Return the size of the log after `index`."""
 
     def state_bytes(self) -> int:
         """The size of the file that each compaction writes anew."""
@@ -127,6 +134,9 @@ class CompactionPolicy:
         """A compaction was begun since the disk became low."""
         self._may_be_unclean = False
         """A compaction was done, and it was not asked yet whether another would make room."""
+        self._minimize_until: float | None = None
+        self._needs_snapshot_at: int | None = None
+        """The applied index at which this server had no space for the leader's snapshot."""
         self._replace_stale(above=0)
 
     # -- freezing ------------------------------------------------------------------------------
@@ -148,20 +158,50 @@ class CompactionPolicy:
         """Ask for a new snapshot if that may be smaller: a follower has no room for this one."""
         if self._multiplexer.anything_died:
             self.want(self._multiplexer.index)
-        # An earlier compaction may have spared the files that the offer has pinned until now.
-        self._may_be_unclean, self._trim_at = True, now + TRIM_S
+        self._minimize(now)
 
-    def measure_disk(self) -> list[TraceEvent]:
+    def reclaim(self, now: float) -> None:
+        """Give up the log and dead entries: this server has no space for the leader's snapshot."""
+        self._needs_snapshot_at = index = self._multiplexer.index
+        if index == self._raft.last_index:  # otherwise no segment can end there
+            self.want(index)
+        self._minimize(now)
+
+    def _minimize(self, now: float) -> None:
+        # The delay lets an offer unpin its files, and a wanted compaction start first.
+        self._minimize_until, self._trim_at = now + MINIMIZE_S, now + TRIM_S
+        if self._handed is None and self.index:  # the snapshot was recovered or received
+            state = self._multiplexer
+            self._handed = Frozen(self.index, state.time, Ledger(), {}, state.directory.trim_entry)
+
+    @property
+    def _needs_snapshot(self) -> bool:
+        return self._needs_snapshot_at == self._multiplexer.index
+
+    @property
+    def _is_minimizing(self) -> bool:
+        return self._minimize_until is not None
+
+    def measure_disk(self, *, is_replaying: bool = False) -> list[TraceEvent]:
         """Update the disk budget, and compact early if it says so. Return the events to log."""
         events = self._budget.observe(
             self._storage.free_bytes(),
             state_bytes=self._storage.state_bytes(),
             unacked_bytes=self._kept_bytes,
-            is_compacting=self._is_running,
+            unapplied_bytes=self._storage.log_bytes_after(self._multiplexer.index),
+            is_compacting=self.is_active,
+            is_replaying=is_replaying,
         )
         if self._budget.must_compact_early(self._applied_bytes):
             self._threshold = self._budget.early_threshold_bytes
+        if self._budget.must_compact_now and self._applied_bytes >= self._config.segment_bytes:
+            self.want(self._multiplexer.index)  # filling the active segment would add to it
         return events
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a compaction is running, or a segment is being sealed for one."""
+        return self._is_running or self._is_rolling
 
     @property
     def _kept_bytes(self) -> int:
@@ -242,6 +282,7 @@ class CompactionPolicy:
         return ()
 
     def _hand_over(self, frozen: Frozen) -> None:
+        frozen = attrs.evolve(frozen, minimize=self._is_minimizing)
         self._handed = attrs.evolve(frozen, ledger=Ledger(), records={})
         self._storage.compact(frozen, lambda records: self._compacted(frozen.index, records))
 
@@ -286,8 +327,10 @@ class CompactionPolicy:
         self._trim(now, sending=sending)
         if self._budget.awaits_trim:  # jobs run in order
             self._storage.post(Sweep(), lambda _: self._budget.trimmed())
-        if is_low or self._may_be_unclean:
+        if is_low or self._may_be_unclean or self._is_minimizing:
             self._clean()
+        if self._minimize_until is not None and now >= self._minimize_until:
+            self._minimize_until = None
 
     def _trim(self, now: float, *, sending: int | None) -> None:
         start = self._raft.log.start_index
@@ -299,12 +342,14 @@ class CompactionPolicy:
         is_lagging = needed is not None and needed < self.index
         self._is_catching_up = sending is not None or (self._is_catching_up and is_lagging)
         limits = self._budget.log_retention(for_snapshot=self._is_catching_up)
+        if self._needs_snapshot:
+            limits = 0, 0  # it lacks committed entries, so it cannot lead and send this log
         target = self._storage.trim_target(*limits, needed)
         if target is not None and target > start:
             # Consensus first: what it does not know any more it does not read.
             self._raft.compact(target, now)
             self._storage.post(Trim(target), lambda _: None)
-            self._storage.post(Sweep(), lambda _: None)
+            self._storage.post(Sweep(), lambda _: self._budget.reclaimed())
 
     def _clean(self) -> None:
         """Go on with what the last compaction had no room to rewrite, at the same index.
@@ -312,9 +357,12 @@ class CompactionPolicy:
         Nothing is frozen for it, so it needs neither new entries nor a new segment.
         """
         handed, self._may_be_unclean = self._handed, False
-        is_idle = not self._is_running and not self.is_due and self._retry_at is None
-        is_newest = handed is not None and handed.index == self.index
-        if handed is not None and is_idle and is_newest and self._storage.wants_cleaning():
+        if handed is None or handed.index != self.index:
+            return
+        # A follower that needs a snapshot may never reach the boundary of a due compaction.
+        awaits_freeze = self.is_due and not self._is_minimizing
+        is_idle = not (self._is_running or awaits_freeze) and self._retry_at is None
+        if is_idle and self._storage.wants_cleaning(minimize=self._is_minimizing):
             self._is_running = True
             self._hand_over(handed)
 
@@ -341,7 +389,7 @@ class CompactionPolicy:
         The storage has kept what was frozen for it.
         """
         if self._retry_at == 0.0:
-            self._retry_at = now + RETRY_S
+            self._retry_at = now + RETRY_S * (_TRANSFER_RETRY_FACTOR if self._needs_snapshot else 1)
             return
         assert self._handed is not None, "a compaction was left that was never handed over"
         self._retry_at = None
@@ -352,7 +400,7 @@ class CompactionPolicy:
         """When `tick` must be called even if nothing arrives."""
         if self.is_stopped:
             return math.inf
-        looks = self._raft.log.start_index < self.index or self._cannot_roll
+        looks = self._raft.log.start_index < self.index or self._cannot_roll or self._is_minimizing
         due = self._trim_at if looks else math.inf
         return due if self._retry_at is None else min(due, max(self._retry_at, now))
 
@@ -363,7 +411,7 @@ class CompactionPolicy:
         self._multiplexer = multiplexer
         self.index = multiplexer.index
         self._estimate.reset(self._kept_bytes)
-        self.is_stopped = self._is_running = False
+        self.is_stopped = self._is_running = self._is_making_room = False
         self._handed = self._retry_at = None
         self._applied_bytes = 0
         self._replace_stale(above=0)

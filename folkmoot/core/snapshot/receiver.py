@@ -94,7 +94,10 @@ class SnapshotReceiver:
         storage: CompactionPort,
         send: Callable[[NodeId, SnapshotMessage], None],
         tell: Callable[[TraceEvent], None],
+        reclaim: Callable[[float], None],
     ) -> None:
+        """`reclaim` asks this server to free what disk space it can."""
+        self._reclaim = reclaim
         self._raft = raft
         self._storage = storage
         self._send = send
@@ -172,6 +175,7 @@ class SnapshotReceiver:
         if self._is_full:
             self._is_full = False
             self._paused_until = now + PAUSE_S
+            self._reclaim(now)
         table = self.table
         if table is None or self._is_held:
             return

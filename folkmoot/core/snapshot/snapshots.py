@@ -57,7 +57,7 @@ class Snapshots:
         self.sender = SnapshotSender(
             raft, storage, self._reads, self._send, tell, compacting.shrink
         )
-        self.receiver = SnapshotReceiver(raft, storage, self._send, tell)
+        self.receiver = SnapshotReceiver(raft, storage, self._send, tell, compacting.reclaim)
         self.install = SnapshotInstall(
             raft, self.receiver, compacting, storage, free_memory, memory
         )

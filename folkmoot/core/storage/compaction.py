@@ -210,7 +210,9 @@ class Compaction:
         return to_rewrite(
             self._old,
             self._config,
-            space.rewrite_allowance(self._store.state_bytes, self.log_bytes),
+            space.rewrite_allowance(
+                self._store.state_bytes, self.log_bytes, minimize=self._frozen.minimize
+            ),
             merges=bool(self._segments),
             stale=self._store.stale_among(self._old),
             pinned=self._store.pinned_among(self._old),

@@ -292,19 +292,24 @@ class LogStore:
             self._files, self.snapshot, segments, one, after=after, owner=owner, config=self._config
         )
 
-    def wants_cleaning(self) -> bool:
+    def wants_cleaning(self, *, minimize: bool = False) -> bool:
         """Say whether another compaction, at the same index, would turn what is dead into room.
 
         The last one had no room for it, or the disk has become low since. Stale files count as
         well. Safe in any thread.
         """
         snapshot = self.snapshot
-        allowance = self.space().rewrite_allowance(snapshot.state_bytes)
+        allowance = self.space().rewrite_allowance(snapshot.state_bytes, minimize=minimize)
         files = snapshot.items_files
         stale, pinned = snapshot.stale_among(files), snapshot.pinned_among(files)
         return snapshot.is_loaded and bool(
             to_rewrite(files, self._config, allowance, merges=False, stale=stale, pinned=pinned)
         )
+
+    def log_bytes_after(self, index: int) -> int:
+        """Return the size of the log after `index`. Safe in any thread."""
+        later = (one for one in self._log.segments if one.last_index > index)
+        return sum(max(one.end - one.span(index + 1, 0)[0], 0) for one in later)
 
     def state_bytes(self) -> int:
         """Return the size of the file that each compaction writes anew. Safe in any thread."""

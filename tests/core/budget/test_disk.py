@@ -5,7 +5,9 @@ import math
 import pytest
 
 from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.replica.space_monitor import SpaceMonitor
 
 MIB = 1 << 20
 CONFIG = StorageConfig()
@@ -71,3 +73,33 @@ def test_log_replayed_after_a_restart_calls_for_a_new_measurement():
     assert budget.is_stale
     budget.observe(200 * MIB)
     assert budget.shortage is not None
+
+
+def test_space_freed_during_a_compaction_does_not_hide_its_progress():
+    estimate = observed(200).compaction
+    needed = [
+        estimate.needed_bytes(free * MIB, 100 * MIB, 0, is_running=True) for free in (300, 240)
+    ]
+    assert needed == [100 * MIB, 40 * MIB]
+
+
+def test_the_output_of_a_compaction_is_not_credited_to_the_next():
+    estimate = observed(200).compaction
+    estimate.compacted()
+    assert estimate.needed_bytes(140 * MIB, 100 * MIB, 0, is_running=True) == 100 * MIB
+
+
+@pytest.mark.parametrize(("free_mib", "is_due"), [(20, False), (4, True)])
+def test_a_low_disk_is_measured_more_often(free_mib, is_due):
+    budget = DiskBudget(1, StorageConfig(segment_bytes=MIB, reserve_bytes=16 * MIB))
+    monitor = SpaceMonitor(budget, MemoryBudget(1, CONFIG.memory_reserve_bytes))
+    budget.observe(free_mib * MIB)
+    monitor.measured(0.0)
+    assert monitor.wrote(MIB // 2, 1) is is_due
+
+
+def test_unapplied_log_is_not_mistaken_for_the_output_of_a_compaction():
+    budget = observed(500, 100)
+    before = budget.reserve_bytes
+    budget.observe(480 * MIB, unapplied_bytes=20 * MIB, is_compacting=True)
+    assert budget.reserve_bytes == before + 20 * MIB

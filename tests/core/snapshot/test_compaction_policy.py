@@ -17,6 +17,8 @@ from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, TRIM_S, CompactionPolicy
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
+from folkmoot.core.snapshot.receiver import PAUSE_S
+from folkmoot.core.snapshot.sender import REST_S
 from tests.core.scratch import Client, Log
 
 CONFIG = StorageConfig(
@@ -66,6 +68,7 @@ class FakeStorage:
         self.target: int | None = None
         self.is_unclean = False
         self.state_bytes = lambda: 0
+        self.log_bytes_after = lambda index: 0
         self.then: Callable[[int | None], None] = lambda _: None
 
     def boundary_from(self, index: int) -> int | None:
@@ -78,7 +81,7 @@ class FakeStorage:
     def stale_index(self) -> int:
         return 0
 
-    def wants_cleaning(self) -> bool:
+    def wants_cleaning(self, *, minimize: bool = False) -> bool:
         return self.is_unclean
 
     def compact(self, frozen: Frozen, then: Callable[[int | None], None]) -> None:
@@ -617,3 +620,29 @@ def test_extra_log_is_retained_until_the_receiver_of_a_snapshot_has_caught_up() 
         bench.raft.reachable = reachable
         bench.turn(now, sending=sending)
     assert [most for _, most, _ in bench.storage.asked] == [500, 9000, 9000, 500, 500]
+
+
+def test_a_low_disk_compacts_a_received_snapshot_although_nothing_has_died() -> None:
+    bench = Bench()
+    bench.freeze()
+    bench.storage.then(1)
+    bench.apply(10)
+    bench.turn(11.0, low_bytes=20_000)
+    bench.policy.replaced(bench.log.mux)
+    bench.apply(10)
+    assert not bench.policy.is_due
+    bench.turn(11.0 + ROOM_S, low_bytes=20_000)
+    assert bench.policy.is_due
+
+
+def test_a_compaction_that_did_not_fit_leaves_the_space_to_the_next_offer() -> None:
+    bench = Bench()
+    bench.freeze()
+    bench.raft.last_index = bench.index
+    bench.policy.reclaim(10.0)
+    bench.storage.then(None)
+    bench.turn(11.0)
+    bench.turn(11.0 + PAUSE_S + REST_S)
+    assert len(bench.storage.frozen) == 1
+    bench.turn(60.0)
+    assert len(bench.storage.frozen) == 2

@@ -52,6 +52,9 @@ class StorageMaintenance:
         self.is_compacting = False
         """A compaction is due or running, and may need to act between two batches."""
         self._is_exchanging = False
+        self._replay_index = local.raft.last_index
+        """The end of the recovered log, as far as it can be applied without further entries."""
+        self._measured_phase = self._phase
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
@@ -73,6 +76,8 @@ class StorageMaintenance:
                 self._measure(now)
                 self._reserves.disk.snapshot_installed()
         self._compact(now)
+        if self._reserves.disk.shortage is not None and self._phase != self._measured_phase:
+            self._measure(now)
         self.is_compacting = self._compacting.is_due or self._compacting.is_slicing
         self.is_installing = self._is_exchanging and snapshots.install.is_writing
 
@@ -100,8 +105,11 @@ class StorageMaintenance:
         The leader repeats a dropped append after a heartbeat. If the leader is throttled and the
         quorum may depend on this server, a pause would save little space and stop all keep-alives.
         """
+        if not isinstance(message, Append):
+            return False
+        self._replay_index = min(self._replay_index, message.prev_index, message.commit_index)
         last_index = self._local.raft.last_index
-        if not (isinstance(message, Append) and message.batches) or message.prev_index > last_index:
+        if not message.batches or message.prev_index > last_index:
             return False
         if all(group.kind != Kind.COMMANDS for one in message.batches for group in one.groups):
             return False  # keep-alives take little space, and clients here wait for them
@@ -116,9 +124,19 @@ class StorageMaintenance:
         receiving = self._snapshots.status()["receiving"]
         return {"backups": len(self._snapshots.backups), "receiving": receiving, "storage": found}
 
+    @property
+    def _is_replaying(self) -> bool:
+        return self._local.multiplexer.index < self._replay_index
+
+    @property
+    def _phase(self) -> tuple[bool, bool]:
+        """What a pause of appends depends on, apart from the free space."""
+        return self._is_replaying, self._compacting.is_active
+
     def _measure(self, now: float) -> None:
+        self._measured_phase = self._phase
         unapplied = self._local.raft.last_index - self._local.multiplexer.index
-        events = self._compacting.measure_disk()
+        events = self._compacting.measure_disk(is_replaying=self._is_replaying)
         events += self._reserves.memory.observe(self._free_memory(), unapplied)
         self._reserves.measured(now)
         for event in events:
