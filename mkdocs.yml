@@ -71,6 +71,7 @@ nav:
       - fencing.md
       - threads.md
       - frameworks.md
+      - gateway.md
       - shared-configuration.md
       - transactions.md
       - restarts.md

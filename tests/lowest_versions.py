@@ -13,10 +13,11 @@ EVENT_LOOPS = ("trio", "uvloop")
 
 
 def constraints() -> list[str]:
-    """Return NAME==VERSION for each runtime dependency and optional event loop."""
+    """Return NAME==VERSION for each dependency of the library and gateway, and each event loop."""
     text = (Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8")
     project = tomllib.loads(text)["project"]
     required = [Requirement(line) for line in project["dependencies"]]
+    required += map(Requirement, project["optional-dependencies"]["gateway"])
     extras = project["optional-dependencies"].values()
     optional = [Requirement(line) for extra in extras for line in extra]
     loops = [requirement for requirement in optional if requirement.name in EVENT_LOOPS]

@@ -63,7 +63,7 @@ UNEXPORTED = {
     "primitives.base.waiting": "Waits",
     "primitives.coordination.group": "Membership",
     "primitives.locking.locks": "Locks Grants",
-    "primitives.maps.map_types": "MapDescription MapSnapshot",
+    "primitives.maps.map_types": "MapDescription MapPage MapSnapshot",
     "primitives.coordination.registry": "Registration",
     "primitives.messaging.topic": "Messages Consumer",
 }

@@ -838,6 +838,16 @@ class Cluster:
         """
         return self._client.states()
 
+    def session_remaining(self) -> float:
+        """Return how long the cluster has confirmed that the session will not time out.
+
+        Each acknowledged write or heartbeat extends this time. It allows for clock drift.
+
+        Returns:
+            A number of seconds, or 0 if there is no session.
+        """
+        return self._client.session_remaining()
+
     def stats(self) -> ClientStats:
         """Return this client's request counts, pending operations and grants."""
         return stats_of(self._client)
@@ -917,6 +927,17 @@ class Cluster:
                 for _ in range(min(ahead - 1, 100, self._client.config.outbox_max // 2)):
                     directory.send(Directory.choice_over, 0).abandon()
         return True
+
+    async def exists(self, name: str, *, timeout: Duration | None = None) -> bool:
+        """Return whether a resource exists, without creating it.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response.
+        """
+        from folkmoot.api.stored_values import describe_stored
+
+        return await describe_stored(self._client, name, timeout=timeout) is not None
 
     async def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
         """Return a resource's recorded codec, without creating the resource.

@@ -80,6 +80,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
     },
     "Administration": {
         "server": ("folkmoot.cli.operate.server:server", "Run one server of a cluster."),
+        "gateway": ("folkmoot.cli.operate.gateway:gateway", "Serve a JSON API over HTTP."),
         "member": ("folkmoot.cli.operate.member:member", "List or change cluster members."),
         "session": ("folkmoot.cli.operate.session:session", "Inspect or end a client session."),
         "drain": (

@@ -19,6 +19,12 @@ Duration = float | datetime.timedelta
 DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""
 
+GATEWAY_NAME_PREFIX = "folkmoot-gateway "
+"""Marks a client whose grants other processes rely on, even after it has died or given up.
+
+Unless it is closed deliberately, its session is left to time out.
+"""
+
 
 def plain_scalar(value: Any) -> Any:
     """Convert a NumPy scalar or a subclass of str, int or float. Return anything else as it is."""

@@ -58,7 +58,7 @@ from folkmoot.primitives.maps import counter_map as _counter_map
 from folkmoot.primitives.maps import map as _map
 from folkmoot.primitives.maps import sorted_map as _sorted_map
 from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
-from folkmoot.primitives.maps.map_types import Entry, MapDescription, MapSnapshot
+from folkmoot.primitives.maps.map_types import Entry, MapDescription, MapPage, MapSnapshot
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES
 from folkmoot.primitives.messaging import queue as _queue
@@ -624,6 +624,26 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             lambda: self._async.snapshot(
                 prefix=prefix, start=start, stop=stop, limit=limit, **options
             )
+        )
+
+    def page(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> MapPage[V]:
+        """Return the items that fit into one response of about 256 KiB, and where to continue.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys, such as the previous page's `next`.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(
+            lambda: self._async.page(prefix=prefix, start=start, limit=limit, **options)
         )
 
     def watch(
@@ -3638,16 +3658,17 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
             )
         )
 
-    def delete(self, **options: Unpack[WriteOptions]) -> bool:
+    def delete(self, *, if_version: int | None = None, **options: Unpack[WriteOptions]) -> bool:
         """Delete the value.
 
         Args:
+            if_version: Raise `ConditionFailed` unless the value has this version.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether it was set.
         """
-        return self._run(lambda: self._async.delete(**options))
+        return self._run(lambda: self._async.delete(if_version=if_version, **options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return the `MapDescription` of the underlying map.
@@ -4401,6 +4422,17 @@ class Cluster(ClusterBase):
         """
         return StateChanges(self, lambda: self.session().cluster.states())
 
+    def session_remaining(self) -> float:
+        """Return how long the cluster has confirmed that the session will not time out.
+
+        Each acknowledged write or heartbeat extends this time. It allows for clock drift.
+
+        Returns:
+            A number of seconds, or 0 if there is no session.
+        """
+        cluster = self.session().cluster
+        return self.make(cluster.session_remaining)
+
     def stats(self) -> ClientStats:
         """Return this client's request counts, pending operations and grants."""
         cluster = self.session().cluster
@@ -4445,6 +4477,15 @@ class Cluster(ClusterBase):
             Whether the resource existed.
         """
         return self.run(lambda: self.session().cluster.delete(name, timeout=timeout))
+
+    def exists(self, name: str, *, timeout: Duration | None = None) -> bool:
+        """Return whether a resource exists, without creating it.
+
+        Args:
+            name: The resource's name.
+            timeout: Seconds to wait for the response.
+        """
+        return self.run(lambda: self.session().cluster.exists(name, timeout=timeout))
 
     def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
         """Return a resource's recorded codec, without creating the resource.

@@ -21,7 +21,7 @@ import os
 import re
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from ssl import SSLContext  # noqa: TID251 - this is the one place
 from typing import Any, Literal
@@ -145,7 +145,7 @@ class Credentials:
         self._directory = Path(directory).absolute()  # the program may change its directory
         names = (AUTHORITY,) if anonymous_in else (AUTHORITY, CERTIFICATE, KEY)
         self._files = [self._directory / name for name in names]
-        self._seen = self._look()
+        self._seen = _versions_of(self._files)
         self._trust = self._read()
         self._retry_at = math.inf
         """When to try files again that were no good: they may just not have been valid yet."""
@@ -162,7 +162,7 @@ class Credentials:
 
     def current(self) -> Trust:
         """Return what is in use, after reading the files again if they have changed."""
-        seen, now = self._look(), time.monotonic()
+        seen, now = _versions_of(self._files), time.monotonic()
         if seen != self._seen or now >= self._retry_at:
             self._seen, self._retry_at = seen, now + _RETRY_S
             try:
@@ -179,16 +179,6 @@ class Credentials:
         if not proof.authorities <= self._trust.authorities:
             return f"an authority was removed from {AUTHORITY}"
         return ""
-
-    def _look(self) -> list[tuple[int, ...]]:
-        found: list[tuple[int, ...]] = []
-        for path in self._files:
-            try:
-                status = path.stat()
-                found.append((status.st_ino, status.st_ctime_ns, status.st_size))
-            except OSError:
-                found.append(())
-        return found
 
     def _renewed(self) -> Trust:
         new = self._read()
@@ -240,6 +230,48 @@ class Credentials:
             # Without a password OpenSSL would ask the terminal for one, if the key is encrypted.
             context.load_cert_chain(folder / CERTIFICATE, folder / KEY, password="")
         return context
+
+
+class HttpsCertificate:
+    """A server certificate for ordinary HTTPS clients. It is reloaded when its files change."""
+
+    def __init__(self, certificate: str, key: str) -> None:
+        """Read the PEM files. Raises ConfigError."""
+        self._files = certificate, key
+        self._seen = _versions_of(map(Path, self._files))
+        self.context = self._current = self._read()
+        self.context.sni_callback = self._on_handshake
+
+    def _on_handshake(self, connection: Any, _name: object, _context: object) -> None:
+        if (seen := _versions_of(map(Path, self._files))) != self._seen:
+            self._seen = seen
+            try:
+                self._current = self._read()
+            except ConfigError as error:
+                logger.error("%s; the previous certificate stays in use", error)
+        connection.context = self._current
+
+    def _read(self) -> SSLContext:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # noqa: TID251
+        try:
+            context.load_cert_chain(*self._files, password="")
+        except OSError as error:
+            raise ConfigError(
+                f"cannot serve HTTPS with {' and '.join(self._files)}: {why(error)}; expected a "
+                "PEM certificate and its unencrypted key"
+            ) from error
+        return context
+
+
+def _versions_of(paths: Iterable[Path]) -> list[tuple[int, ...]]:
+    found: list[tuple[int, ...]] = []
+    for path in paths:
+        try:
+            status = path.stat()
+            found.append((status.st_ino, status.st_ctime_ns, status.st_size))
+        except OSError:
+            found.append(())
+    return found
 
 
 def _own_certificate(client: SSLContext, server: SSLContext) -> object:

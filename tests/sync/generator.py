@@ -119,6 +119,10 @@ BY_HAND = {
     "Cluster.exclusive": """
         return exclusive(self.lock(name), timeout, skip=skip)
     """,
+    "Cluster.session_remaining": """
+        cluster = self.session().cluster
+        return self.make(cluster.session_remaining)
+    """,
     "Cluster.stats": """
         cluster = self.session().cluster
         return self.make(cluster.stats)

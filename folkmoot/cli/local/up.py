@@ -18,9 +18,15 @@ from folkmoot.cli.common.exits import CannotStart, ExitCode
 from folkmoot.cli.common.invocation import typed
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.operate.gateway import (
+    DEFAULT_MAX_TTL_S,
+    DEFAULT_PORT,
+    curl_examples,
+    prepare_process,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import AsyncIterator, Sequence
 
     from folkmoot.cli.common.output import Output
     from folkmoot.cli.local.processes import LocalCluster
@@ -56,6 +62,7 @@ WATCH_INTERVAL_S = 0.3
 @machine_option
 @click.option("--add", is_flag=True, help="Add a server to the running cluster at --url.")
 @click.option("--tls", is_flag=True, help="Enable TLS and create the certificates.")
+@click.option("--gateway", is_flag=True, help="Also serve the HTTP API, on --port plus 80.")
 @click.option("--verbose", is_flag=True, help="Show the full server logs.")
 @click.pass_obj
 def up(
@@ -66,6 +73,7 @@ def up(
     machines: tuple[str, ...],
     add: bool,
     tls: bool,
+    gateway: bool,
     verbose: bool,
 ) -> int:
     """Run a local development cluster until Ctrl-C.
@@ -83,6 +91,10 @@ def up(
 
     for machine in machines:
         load_machine(machine)  # what is wrong with it is told here, not by each server
+    if gateway:
+        if add:
+            raise click.UsageError("--add cannot be used with --gateway: run `folkmoot gateway`")
+        prepare_process()
     if add:
         if nodes or port or data or tls:
             raise click.UsageError("--add cannot be used with --nodes, --port, --data or --tls")
@@ -91,7 +103,8 @@ def up(
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
         cluster.add_pages()
         teller = Teller(options.out, cluster, verbose=verbose)
-        code = running.run(lambda signals: serve(cluster, teller), is_stream=True)
+        http = local_gateway(options, cluster, port) if gateway else contextlib.nullcontext("")
+        code = running.run(lambda signals: serve(cluster, teller, http), is_stream=True)
     if code > 128:  # stopped by a signal, which is how this command is meant to end
         return ExitCode.OK
     if data is None:
@@ -99,13 +112,37 @@ def up(
     return code
 
 
-async def serve(cluster: LocalCluster, teller: Teller) -> int:
+@contextlib.asynccontextmanager
+async def local_gateway(
+    options: Options, cluster: LocalCluster, port: int | None
+) -> AsyncIterator[str]:
+    """Run a gateway in this process, and yield its address."""
+    from folkmoot.cli.common.connect import telling_warnings
+    from folkmoot.core.config import ClientConfig, TlsConfig
+    from folkmoot.gateway import server, settings
+
+    chosen = settings.Settings(
+        url=cluster.url,
+        listen=f"127.0.0.1:{DEFAULT_PORT if port is None else port and port + 80}",
+        max_ttl_s=DEFAULT_MAX_TTL_S,
+        client=ClientConfig(tls=TlsConfig(directory=str(cluster.certificate or ""))),
+        timeout_s=options.timeout,
+    )
+    with telling_warnings(options):
+        async with server.serve(chosen) as gateway:
+            yield gateway.address
+
+
+async def serve(
+    cluster: LocalCluster, teller: Teller, gateway: contextlib.AbstractAsyncContextManager[str]
+) -> int:
     """Start the servers, and tell what happens until none is left. Ends them all."""
     try:
         cluster.start()
         leader = await cluster.wait_ready(READY_TIMEOUT_S)
-        teller.ready(leader)
-        await teller.follow()
+        async with gateway as address:
+            teller.ready(leader, address)
+            await teller.follow()
         teller.say("all servers are gone")
     finally:
         with contextlib.suppress(BrokenPipeError):  # that may be why we end
@@ -180,7 +217,7 @@ class Teller:
         else:
             self.out.line(f"{at}  {text}")
 
-    def ready(self, leader: int) -> None:
+    def ready(self, leader: int, gateway: str = "") -> None:
         """Say where the cluster is and what to try."""
         cluster = self.cluster
         leading = next((one for one in cluster.servers if one.member_id == leader), None)
@@ -189,7 +226,12 @@ class Teller:
         if self.out.as_json:
             pids = {str(server.member_id): server.pid for server in cluster.servers}
             self.say(
-                "ready", url=cluster.url, directory=str(cluster.directory), pids=pids, page=page
+                "ready",
+                url=cluster.url,
+                directory=str(cluster.directory),
+                pids=pids,
+                page=page,
+                gateway=gateway or None,
             )
             return
         count = len(cluster.servers)
@@ -216,6 +258,10 @@ class Teller:
         lines += [f"  {typed(command)}" for command in TRY]
         if count > 2 and leading is not None:
             lines += [f"  kill -9 {leading.pid}   # the leader; another takes over"]
+        if gateway:
+            needs_token = cluster.certificate is not None
+            lines += ["", f"Or over HTTP{', with a token in $TOKEN' if needs_token else ''}:", ""]
+            lines += [f"  {one}" for one in curl_examples(gateway, needs_token=needs_token)]
         removed = " and removes their data" if "folkmoot-" in cluster.directory.name else ""
         for line in [*lines, "", f"Ctrl-C stops all of them{removed}.", ""]:
             self.out.line(line)

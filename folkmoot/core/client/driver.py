@@ -234,6 +234,12 @@ class SessionDriver(ABC, Generic[Handle]):
         session = self.core.session
         return session.owns and self.has_expired(session.id)
 
+    def session_remaining(self) -> float:
+        """Return the seconds until the session's local deadline, or 0 without a live session."""
+        if not self._running or not self.core.session.owns or self.is_overdue():
+            return 0.0
+        return max(0.0, self.core.signs.local_deadline - self._now())
+
     def has_expired(self, session_id: int) -> bool:
         """Whether that session has ended or passed its local deadline. Safe from any thread.
 

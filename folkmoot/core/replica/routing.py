@@ -25,7 +25,7 @@ from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.storage_full import sift_late
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
 BATCH_ENTRIES_MAX = 2048
 """A batch is applied in one turn, so it is no longer, however small its entries are. (One group, a
@@ -114,7 +114,7 @@ class Router:
         """Whether what is proposed now is to have FLAG_UNSETTLED."""
         self.dead_origins: set[str] = set()
         """Origins whose clients are all known to have died. Their sessions are closed once, before
-        anything else is proposed, unless they wait for an heir.
+        anything else is proposed, unless they wait for an heir or belong to a gateway.
         """
 
     @property
@@ -221,7 +221,11 @@ class Router:
         groups: list[Group] = []
         if self.dead_origins:
             dead = [one for one in self.multiplexer.sessions if one.origin in self.dead_origins]
-            groups += [encode_close(one.id) for one in dead if one.heir is None]
+            groups += [
+                encode_close(one.id)
+                for one in dead
+                if one.heir is None and not one.client_name.startswith(GATEWAY_NAME_PREFIX)
+            ]
             self.dead_origins = set()
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
         if self._forwarded:

@@ -60,7 +60,7 @@ from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query
 from folkmoot.core.session.traffic import Sender, Traffic, finish
-from folkmoot.core.types import ConnectionState
+from folkmoot.core.types import GATEWAY_NAME_PREFIX, ConnectionState
 from folkmoot.transport.frame import Frame
 
 _NOTHING = 1 << 62
@@ -403,7 +403,14 @@ class SessionClient:
         elif self.bound and self.traffic.end_reads(error, self._effects):
             self._refusals = _REFUSALS_MAX if self.pipeline.in_flight else 0
         elif self.session.id and (self.pipeline.in_flight or not self.bound):
-            self._doom(f"it is refused everywhere: {error}", now)
+            cause = f"it is refused everywhere: {error}"
+            if self.config.name.startswith(GATEWAY_NAME_PREFIX) and not self._closing:
+                # Closing it before its deadline would release grants that are still promised.
+                self._expire(cause, now)
+                self.bound = False
+                self._new_session()
+            else:
+                self._doom(cause, now)
 
     def _on_admin_result(self, now: float, fields: list[Any]) -> None:
         request = self.admin.answer(*fields)

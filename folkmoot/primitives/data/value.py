@@ -160,16 +160,19 @@ class Value(Mapped[V], Watchable, Generic[V]):
             "", function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
         )
 
-    async def delete(self, **options: Unpack[WriteOptions]) -> bool:
+    async def delete(
+        self, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+    ) -> bool:
         """Delete the value.
 
         Args:
+            if_version: Raise `ConditionFailed` unless the value has this version.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether it was set.
         """
-        return await self._map.delete("", **options) is not None
+        return await self._map.delete("", if_version=if_version, **options) is not None
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return the `MapDescription` of the underlying map.

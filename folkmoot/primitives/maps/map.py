@@ -67,6 +67,7 @@ from folkmoot.primitives.maps.map_types import (
     Deleted,
     Entry,
     MapDescription,
+    MapPage,
     MapSnapshot,
     Range,
     check_key,
@@ -749,6 +750,31 @@ class Map(Proxy, Watchable, Generic[V]):
         found, revision = await self._list(where, limit, with_values=True, **options)
         values = {key: self._values.decode_among(key, data) for key, data in found.items()}
         return MapSnapshot(values, revision)
+
+    async def page(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> MapPage[V]:
+        """Return the items that fit into one response of about 256 KiB, and where to continue.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys, such as the previous page's `next`.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        where = Range(prefix, start)
+        count = PAGE_KEYS_MAX if limit is None else integer(limit, "limit", 1)
+        (keys, values, more), revision = await self._read(
+            MapMachine.page, where.prefix, where.start, None, count, True, **options
+        )
+        stored = zip(keys, values or (), strict=True)
+        items = {key: self._values.decode_among(key, data) for key, data in stored}
+        return MapPage(items, revision, keys[-1] + "\0" if more else None)
 
     # Watches
 

@@ -36,6 +36,16 @@ class MapSnapshot(Generic[V]):
 
 
 @attrs.frozen
+class MapPage(Generic[V]):
+    """One page of a map at a single revision, in key order."""
+
+    items: dict[str, V]
+    revision: int
+    next: str | None
+    """The `start` of the next page, or `None` if this is the last."""
+
+
+@attrs.frozen
 class MapDescription:
     """The size and watchers of a map."""
 

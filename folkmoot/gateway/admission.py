@@ -1,0 +1,97 @@
+"""Checks a request's Host, Origin, token and size before any handler runs."""
+
+import functools
+import ipaddress
+import re
+import time
+
+from starlette.types import ASGIApp, Receive, Scope, Send
+
+import folkmoot
+from folkmoot.gateway.call import SCOPE_KEY, Call
+from folkmoot.gateway.connection import DISCONNECTED
+from folkmoot.gateway.problems import Problem, invalid, problem_of
+from folkmoot.gateway.state import Gateway
+
+_PROBES = ("/healthz", "/readyz")
+_HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
+
+
+class Admission:
+    """ASGI middleware that gives each request under /v1 a `Call`."""
+
+    def __init__(self, app: ASGIApp, gateway: Gateway) -> None:
+        self._app = app
+        self._gateway = gateway
+        self._hosts = frozenset({"localhost", *map(str.lower, gateway.settings.allowed_hosts)})
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Refuse the request, or pass it on."""
+        # Routing on the encoded path keeps %2F inside a name. `binding` decodes it.
+        path = scope["path"] = scope["raw_path"].decode()
+        headers = dict(scope["headers"])
+        try:
+            if path not in _PROBES:
+                self._check_site(headers)
+            if path.startswith("/v1/"):
+                await self._admit(headers, scope, receive, send)
+            else:
+                await self._app(scope, receive, send)
+        except (Problem, folkmoot.FolkmootError) as error:
+            await problem_of(error).response()(scope, receive, send)
+
+    async def _admit(
+        self, headers: dict[bytes, bytes], scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        gateway, now = self._gateway, time.monotonic()
+        authorization = headers.get(b"authorization", b"").decode("latin-1")
+        client = await gateway.clients.client_for(authorization)
+        call = Call(gateway, client, headers, bytearray(), now, scope["state"][DISCONNECTED])
+        client.requests += 1
+        client.used_at = now
+        try:
+            await self._read_body(call, receive)
+            await self._app({**scope, SCOPE_KEY: call}, receive, send)
+        finally:
+            client.requests -= 1
+            client.body_bytes.give(len(call.body))
+
+    def _check_site(self, headers: dict[bytes, bytes]) -> None:
+        """Keep web pages out: they can reach loopback directly, or by DNS rebinding."""
+        host = headers.get(b"host", b"").decode("latin-1")
+        if not _is_allowed_host(host, self._hosts):
+            detail = f"Host {host!r:.100} is not allowed: start the gateway with --allow-host"
+            raise Problem(421, "host_not_allowed", detail)
+        if b"origin" in headers or headers.get(b"sec-fetch-site") in (b"cross-site", b"same-site"):
+            origin = headers.get(b"origin", b"null").decode("latin-1")
+            if origin not in self._gateway.settings.allowed_origins:
+                detail = f"Origin {origin!r:.100} is not allowed: add it with --allow-origin"
+                raise Problem(403, "origin_not_allowed", detail)
+
+    async def _read_body(self, call: Call, receive: Receive) -> None:
+        limit = self._gateway.settings.limits.body_bytes
+        declared = int(call.headers.get(b"content-length", 0))
+        has_more = declared > 0 or b"transfer-encoding" in call.headers
+        if has_more and b"upgrade" in call.headers:  # the parser would drop the body
+            raise invalid("protocol upgrades are not supported: set your client to HTTP/1.1")
+        while has_more and max(declared, len(call.body)) <= limit:
+            message = await receive()
+            if message["type"] != "http.request":
+                raise invalid("the connection closed before the end of the body")
+            call.client.body_bytes.take(len(message["body"]))
+            call.body += message["body"]
+            has_more = message["more_body"]
+        if max(declared, len(call.body)) > limit:
+            raise Problem(413, "too_large", f"the body exceeds {limit} bytes: send less at once")
+
+
+@functools.lru_cache(maxsize=64)
+def _is_allowed_host(header: str, names: frozenset[str]) -> bool:
+    """Allow the given names, and IP addresses, which cannot be rebound."""
+    if not (match := _HOST.fullmatch(header.lower())):
+        return False
+    try:
+        ipaddress.ip_address(match[1] or match[2])
+    except ValueError:
+        return match[2] in names
+    return True

@@ -1,0 +1,112 @@
+"""Assembles the routes, probes and middleware, and completes the OpenAPI document."""
+
+from typing import Any
+
+from fastapi import FastAPI, Request, Response
+from fastapi.middleware.cors import CORSMiddleware
+from pydantic import TypeAdapter
+from starlette.exceptions import HTTPException
+from starlette.routing import Route
+from starlette.types import ASGIApp
+
+import folkmoot
+from folkmoot.gateway.admission import Admission
+from folkmoot.gateway.problems import MEDIA_TYPE, Problem, draining, problem_of
+from folkmoot.gateway.routes import (
+    counters,
+    elections,
+    grants,
+    limiters,
+    locks,
+    maps,
+    queues,
+    registries,
+    topics,
+    transactions,
+)
+from folkmoot.gateway.schemas import ProblemDocument
+from folkmoot.gateway.state import Gateway
+
+_ROUTERS = (
+    maps.maps,
+    maps.values,
+    counters.router,
+    grants.router,
+    locks.locks,
+    locks.semaphores,
+    limiters.router,
+    queues.router,
+    topics.router,
+    elections.router,
+    registries.router,
+    transactions.router,
+)
+
+
+class _Api(FastAPI):
+    def openapi(self) -> dict[str, Any]:
+        """Describe errors as problems, and the token as optional."""
+        if self.openapi_schema:
+            return self.openapi_schema
+        document = super().openapi()
+        schemas = document["components"]["schemas"]
+        del schemas["HTTPValidationError"], schemas["ValidationError"]
+        schemas["Problem"] = TypeAdapter(ProblemDocument).json_schema()
+        content = {MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}}
+        for path in document["paths"].values():
+            for operation in path.values():
+                operation["responses"].pop("422", None)
+                for status in ("4XX", "5XX"):
+                    operation["responses"][status] = {"description": "Error", "content": content}
+                operation.setdefault("security", []).append({})
+                for parameter in operation.get("parameters", ()):
+                    # A parameter can be omitted, but has no way to express null.
+                    parameter["schema"] |= parameter["schema"].pop("anyOf", [{}])[0]
+        return document
+
+
+def create_app(gateway: Gateway) -> ASGIApp:
+    """Return the ASGI application. It must be served through `connection.Connection`."""
+    api = _Api(
+        title="Folkmoot",
+        summary="Locks, elections, maps, queues and more over HTTP.",
+        version=folkmoot.__version__,
+        docs_url=None,  # both pages load scripts from a CDN
+        redoc_url=None,
+        redirect_slashes=False,
+        routes=[route for router in _ROUTERS for route in router.routes],
+        exception_handlers=dict.fromkeys(
+            (Problem, folkmoot.FolkmootError, HTTPException, Exception), _report
+        ),
+    )
+
+    @api.get("/healthz", tags=["probes"], operation_id="check_health")
+    async def check_health() -> dict[str, str]:
+        """Fails only if the gateway needs a restart."""
+        if gateway.clients.has_failed:
+            raise Problem(503, "closed", "the gateway's client has stopped: restart the gateway")
+        return {"status": "ok"}
+
+    @api.get("/readyz", tags=["probes"], operation_id="check_readiness")
+    async def check_readiness() -> dict[str, str]:
+        """Fails while the gateway is stopping, or none of its sessions is connected."""
+        if gateway.draining.done():
+            raise draining()
+        if not gateway.clients.is_connected:
+            raise Problem(503, "unavailable", "the gateway is not connected: check the cluster")
+        return {"status": "ok"}
+
+    app = Admission(api, gateway)
+    if origins := gateway.settings.allowed_origins:
+        exposed = ["ETag", "Retry-After"]
+        return CORSMiddleware(app, origins, ["*"], ["*"], expose_headers=exposed)
+    return app
+
+
+async def _report(request: Request, error: Exception) -> Response:
+    problem = problem_of(error)
+    if problem.status == 405:  # the router names only the first route's method
+        path = request.scope["path"]
+        routes: list[Route] = [one for one in request.app.routes if one.path_regex.match(path)]
+        problem.headers["Allow"] = ", ".join(name for one in routes for name in one.methods or ())
+    return problem.response()

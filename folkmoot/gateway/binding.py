@@ -1,0 +1,120 @@
+"""Binds a request to a handler's parameters, more strictly and cheaply than FastAPI does.
+
+A misspelled `fence` or an unsupported `If-Match` must not become an unconditional write, so all
+unexpected input is an error. A body is JSON whatever its Content-Type, which suits `curl -d`.
+FastAPI derives the OpenAPI document from the same signatures.
+"""
+
+import inspect
+from collections.abc import Callable, Coroutine
+from typing import Annotated, Any, NotRequired, get_args
+from urllib.parse import parse_qsl, unquote
+
+from fastapi import APIRouter, Depends, Request, Response, params
+from fastapi.routing import APIRoute
+from fastapi.security import HTTPBearer
+from pydantic import TypeAdapter, ValidationError
+from starlette.types import Scope
+from typing_extensions import TypedDict
+
+from folkmoot.gateway.call import SCOPE_KEY, Call
+from folkmoot.gateway.problems import invalid
+from folkmoot.gateway.values import dumps, loads
+
+Caller = Annotated[Call, Depends(HTTPBearer(description="Required if the cluster uses TLS."))]
+"""The first parameter of every handler. The dependency only documents the token."""
+
+_PRECONDITIONS = frozenset({b"if-match", b"if-none-match"})
+_DOT_SEGMENTS = {",.": ".", ",..": ".."}
+"""HTTP clients remove "." and ".." from paths, even if they are percent-encoded."""
+
+
+class Parameters:
+    """A handler's parameters, compiled into one validator. The body is the one named `body`."""
+
+    def __init__(self, handler: Callable[..., Any]) -> None:
+        fields: dict[str, Any] = {}
+        self._headers: dict[bytes, str] = {}
+        self._query: list[str] = []
+        for name, parameter in list(inspect.signature(handler).parameters.items())[1:]:
+            hint = parameter.annotation
+            fields[name] = hint if parameter.default is parameter.empty else NotRequired[hint]
+            sources = set(map(type, get_args(hint)))
+            if params.Header in sources:
+                self._headers[name.replace("_", "-").encode()] = name
+            elif params.Path not in sources and name != "body":
+                self._query.append(name)
+        self._takes_body = "body" in fields
+        self._unsupported = _PRECONDITIONS - self._headers.keys()
+        shape = TypedDict("shape", fields)  # type: ignore[misc]
+        self._validate: Callable[[object], Any] = TypeAdapter(shape).validator.validate_python
+
+    def bind(self, call: Call, scope: Scope) -> Any:
+        """Return the validated keyword arguments, or raise a Problem."""
+        try:
+            given = self._from_url(scope)
+        except UnicodeDecodeError:
+            raise invalid("the URL is not percent-encoded UTF-8") from None
+        for header, name in self._headers.items():
+            if header in call.headers:
+                given[name] = call.headers[header].decode("latin-1")
+        for header in self._unsupported:
+            if header in call.headers:
+                raise invalid(f"this operation does not support {header.decode()}: remove it")
+        if call.body:
+            if not self._takes_body:
+                raise invalid("this operation takes no body: put options in the query string")
+            given["body"] = loads(bytes(call.body))
+        try:
+            return self._validate(given)
+        except ValidationError as error:
+            first = error.errors(include_url=False)[0]
+            place = ".".join(map(str, first["loc"]))
+            raise invalid(f"{place:.200}: {first['msg']:.400}") from None
+
+    def _from_url(self, scope: Scope) -> dict[str, object]:
+        given: dict[str, object] = {
+            name: _DOT_SEGMENTS.get(text) or unquote(text, errors="strict")
+            for name, text in scope["path_params"].items()
+        }
+        if query := scope["query_string"]:
+            for name, text in parse_qsl(query.decode(), keep_blank_values=True, errors="strict"):
+                if name not in self._query:
+                    known = ", ".join(self._query) or "none"
+                    raise invalid(f"unknown parameter {name!r:.60}: this operation takes {known}")
+                if name in given:
+                    raise invalid(f"the parameter {name!r} is repeated: pass it once")
+                given[name] = text
+        return given
+
+
+class StrictRoute(APIRoute):
+    """A route whose handler returns a JSON document, a `Response`, or None for status 204."""
+
+    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
+        """Replace FastAPI's parsing and serialization."""
+        handler, parameters = self.endpoint, Parameters(self.endpoint)
+
+        async def handle(request: Request) -> Response:
+            call = request.scope[SCOPE_KEY]
+            result = await handler(call, **parameters.bind(call, request.scope))
+            if result is None:
+                return Response(status_code=204)
+            if not isinstance(result, Response):
+                result = Response(dumps(result), media_type="application/json")
+            result.raw_headers.append((b"cache-control", b"no-store"))
+            if call.etag:
+                result.raw_headers.append((b"etag", call.etag.encode()))
+            return result
+
+        return handle
+
+
+def router_for(collection: str) -> APIRouter:
+    """Return a router for the paths under /v1/COLLECTION."""
+    return APIRouter(
+        prefix=f"/v1/{collection}",
+        tags=[collection],
+        route_class=StrictRoute,
+        generate_unique_id_function=lambda route: route.name,
+    )

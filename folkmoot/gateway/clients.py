@@ -1,0 +1,182 @@
+"""The gateway's sessions: one per bearer token, or a single one if there is no authentication."""
+
+import asyncio
+import os
+import re
+import socket
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import attrs
+
+import folkmoot
+from folkmoot import ConnectionState
+from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
+from folkmoot.core.types import GATEWAY_NAME_PREFIX
+from folkmoot.gateway.problems import draining, overloaded, unauthorized
+from folkmoot.gateway.quota import Quota
+from folkmoot.gateway.settings import Settings
+from folkmoot.kit import Proxy
+
+P = TypeVar("P", bound=Proxy)
+
+_OPEN_RESOURCES_MAX = 256
+# The cluster name must not be empty: it is what keeps a client from presenting a certificate.
+_BEARER = re.compile(r"bearer +([\w.@-]{1,100}:[!-~]{1,200})", re.ASCII | re.IGNORECASE)
+_REJECTED = "the token is invalid, expired or revoked: get one with `folkmoot token issue NAME`"
+
+
+class Client:
+    """A session, and what its callers are using."""
+
+    def __init__(self, cluster: folkmoot.Cluster, quotas: Iterable[Quota]) -> None:
+        self.cluster = cluster
+        self.body_bytes, self.streams, self.waiters, self.grants = quotas
+        self.requests = 0
+        self.used_at = time.monotonic()
+        self.open_resources: dict[str, Proxy] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether closing the session would affect no caller."""
+        return not self.requests and not self.grants.used
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it has stopped for good, as after a revocation."""
+        return self.cluster.state is ConnectionState.CLOSED
+
+    def keep_open(self, proxy: P) -> P:
+        """Keep a resource open for a while. Dropping its last proxy costs a log entry."""
+        self.open_resources[proxy.name] = proxy
+        if len(self.open_resources) > _OPEN_RESOURCES_MAX:
+            del self.open_resources[next(iter(self.open_resources))]
+        return proxy
+
+
+class ClientPool:
+    """Opens and closes clients. A token gets a place only after the cluster has accepted it."""
+
+    def __init__(self, settings: Settings) -> None:
+        is_remote = with_scheme(settings.url).startswith((SCHEME, SECURE_SCHEME))
+        self.needs_token = is_remote and bool(settings.client.tls.directory)
+        self._settings = settings
+        self._limits = limits = settings.limits
+        self._quotas = (
+            Quota("bytes of pending bodies", limits.pending_body_bytes),
+            Quota("streams", limits.streams),
+            Quota("waiters", limits.waiters),
+            Quota("grants", limits.grants),
+        )
+        self._clients: dict[str, Client] = {}
+        self._verifying: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._token_prefix = ""
+        self._closed = asyncio.Event()
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether only a restart can help."""
+        return not self.needs_token and self._clients[""].is_closed
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the cluster is reachable. Without any caller's token, that is assumed."""
+        states = {one.cluster.state for one in self._clients.values() if not one.is_closed}
+        return ConnectionState.CONNECTED in states if states else self.needs_token
+
+    async def start(self) -> None:
+        """Open the anonymous client, if any. The cluster need not be up yet."""
+        self._track(asyncio.create_task(self._sweep()))
+        if not self.needs_token:
+            cluster = await self._cluster("").start()
+            self._clients[""] = Client(cluster, self._quotas)
+            with suppress(folkmoot.OperationTimeout):
+                await cluster.wait_ready(self._settings.client.connect_timeout_s)
+
+    async def close(self) -> None:
+        """Close all sessions, which releases their grants."""
+        self._closed.set()
+        for task in self._verifying.values():
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*(one.cluster.close() for one in self._clients.values()))
+
+    async def client_for(self, authorization: str) -> Client:
+        """Return the client for an Authorization header. Count the request before any await."""
+        if not self.needs_token:
+            return self._clients[""]
+        if not (match := _BEARER.fullmatch(authorization)):
+            raise unauthorized("send `Authorization: Bearer TOKEN`, from `folkmoot token issue`")
+        token = match[1]
+        while (client := self._clients.get(token)) is None or client.is_closed:
+            await asyncio.shield(self._verifying.get(token) or self._start_verifying(token))
+        return client
+
+    def _start_verifying(self, token: str) -> asyncio.Task[None]:
+        if self._closed.is_set():
+            raise draining()
+        if not token.startswith(self._token_prefix):
+            raise unauthorized(_REJECTED)
+        if len(self._verifying) >= self._limits.unverified_tokens:
+            raise overloaded("unverified tokens", self._limits.unverified_tokens)
+        try:
+            cluster = self._cluster(token)
+        except folkmoot.ConfigError:
+            raise unauthorized(_REJECTED) from None
+        if token in self._clients:
+            self._evict(token)
+        task = self._verifying[token] = asyncio.create_task(self._verify(token, cluster))
+        task.add_done_callback(lambda _: self._verifying.pop(token))
+        self._track(task)
+        return task
+
+    async def _verify(self, token: str, cluster: folkmoot.Cluster) -> None:
+        try:
+            await cluster.start()
+            await cluster.wait_ready(self._settings.timeout_s)
+            self._make_room()
+        except BaseException as error:
+            await cluster.close()
+            if isinstance(error, folkmoot.PermissionDenied):
+                raise unauthorized(_REJECTED) from None
+            raise
+        self._token_prefix = token[: token.index(":") + 1]
+        self._clients[token] = Client(cluster, [quota.share() for quota in self._quotas])
+
+    def _make_room(self) -> None:
+        if len(self._clients) >= self._limits.tokens:
+            idle = [token for token, client in self._clients.items() if client.is_idle]
+            if not idle:
+                raise overloaded("tokens in use", self._limits.tokens)
+            self._evict(min(idle, key=lambda token: self._clients[token].used_at))
+
+    async def _sweep(self) -> None:
+        idle_s = self._limits.idle_client_s
+        while not self._closed.is_set():
+            for token, client in list(self._clients.items()):
+                client.open_resources.clear()
+                if token and client.is_idle and time.monotonic() > client.used_at + idle_s:
+                    self._evict(token)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._closed.wait(), idle_s / 4)
+
+    def _evict(self, token: str) -> None:
+        self._track(asyncio.create_task(self._clients.pop(token).cluster.close()))
+
+    def _track(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def _cluster(self, token: str) -> folkmoot.Cluster:
+        settings, base = self._settings, self._settings.client
+        config = attrs.evolve(
+            base,
+            name=GATEWAY_NAME_PREFIX + (base.name or f"{socket.gethostname()}:{os.getpid()}"),
+            session_timeout_s=settings.max_ttl_s / (1 - base.drift_margin),
+            operation_timeout_s=settings.timeout_s,
+            tls=attrs.evolve(base.tls, token=token),
+        )
+        return folkmoot.open(settings.url, config=config)

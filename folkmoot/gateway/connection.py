@@ -1,0 +1,104 @@
+"""Limits that uvicorn lacks: header size, slow senders, stalled readers and pipelining."""
+
+import asyncio
+import time
+from typing import Any
+
+from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
+
+from folkmoot.gateway.problems import Problem, invalid, overloaded
+from folkmoot.gateway.settings import Limits
+
+DISCONNECTED = "folkmoot.disconnected"
+"""In a request's `state`: a future that is done once its connection has closed."""
+_PIPELINE_MAX = 16
+
+
+class Connection(HttpToolsProtocol):
+    """One HTTP connection. A periodic check is cheaper than timers for each request."""
+
+    def __init__(self, limits: Limits, **options: Any) -> None:
+        super().__init__(**options)
+        self._limits = limits
+        self._disconnected: asyncio.Future[None] = self.loop.create_future()
+        self.app_state = {DISCONNECTED: self._disconnected}
+        self._receiving_since: float | None = time.monotonic()
+        self._stalled_since: float | None = None
+        self._header_bytes = 0
+        self._unanswered = 0
+        """Complete requests without a complete response. Negative after an early response."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Start the periodic check, and refuse a connection beyond the limit."""
+        super().connection_made(transport)
+        self._check()
+        if len(self.connections) > self._limits.connections:
+            self._refuse(overloaded("connections", self._limits.connections))
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Interrupt the connection's waits and streams."""
+        super().connection_lost(exc)
+        self._timer.cancel()
+        self._disconnected.set_result(None)
+
+    def data_received(self, data: bytes) -> None:
+        """Parse in pieces, because the parser buffers a header of any length."""
+        self._receiving_since = self._receiving_since or time.monotonic()
+        limit = self._limits.header_bytes
+        while data and not self.transport.is_closing():
+            room = limit - self._header_bytes
+            piece, data = data[:room], data[room:]
+            self._header_bytes += len(piece)
+            super().data_received(piece)
+            if self._header_bytes >= limit:
+                detail = f"the URL and headers exceed {limit} bytes: shorten them"
+                self._refuse(Problem(431, "too_large", detail))
+            elif self._unanswered > _PIPELINE_MAX:
+                self.transport.abort()
+
+    def on_body(self, body: bytes) -> None:
+        """Exempt the body from the header limit."""
+        self._header_bytes = 0
+        super().on_body(body)
+
+    def on_message_complete(self) -> None:
+        """Stop timing the request."""
+        self._receiving_since, self._header_bytes = None, 0
+        self._unanswered += 1
+        super().on_message_complete()
+        if self._unanswered == 0:  # uvicorn's idle timer does not survive a discarded body
+            self._receiving_since = time.monotonic()
+
+    def on_response_complete(self) -> None:
+        """Count the response."""
+        self._unanswered -= 1
+        super().on_response_complete()
+
+    def resume_writing(self) -> None:
+        """Record that the caller is reading."""
+        self._stalled_since = None
+        super().resume_writing()
+
+    def send_400_response(self, msg: str) -> None:
+        """Reject malformed HTTP with a problem document."""
+        self._refuse(invalid("the request is not valid HTTP/1.1: is the URL percent-encoded?"))
+
+    def _check(self) -> None:
+        now, limit_s = time.monotonic(), self._limits.transfer_s
+        self._timer = self.loop.call_later(limit_s / 4, self._check)
+        if self.flow.write_paused or self.transport.is_closing():
+            self._stalled_since = self._stalled_since or now
+            if now - self._stalled_since >= limit_s:
+                self.transport.abort()
+        elif self._receiving_since and now - self._receiving_since >= limit_s:
+            detail = f"the request did not arrive within {limit_s:g} s: send it again"
+            self._refuse(Problem(408, "request_timeout", detail))
+
+    def _refuse(self, problem: Problem) -> None:
+        # "Not applied" must not be mistaken for the response to an earlier request.
+        if self._unanswered == 0 and not self.transport.is_closing():
+            response = problem.response()
+            headers = b"".join(b"%s: %s\r\n" % header for header in response.raw_headers)
+            head = STATUS_LINE[problem.status] + headers + b"connection: close\r\n\r\n"
+            self.transport.write(head + response.body)
+        self.transport.close()

@@ -1,0 +1,36 @@
+"""The Server-Sent Events format, and positions in a stream."""
+
+import sys
+from typing import NamedTuple, Self
+
+from folkmoot.gateway.values import dumps
+
+HEARTBEAT = b": heartbeat\n\n"
+_ALL = sys.maxsize
+
+
+class Position(NamedTuple):
+    """An event ID. It follows from the log alone, so it means the same on every gateway."""
+
+    revision: int
+    ordinal: int = _ALL
+    """How many events of that revision have been seen."""
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read a validated `Last-Event-ID`."""
+        return cls(*map(int, text.split("-")))
+
+    def __str__(self) -> str:
+        return str(self.revision) if self.ordinal == _ALL else f"{self.revision}-{self.ordinal}"
+
+
+def encode_event(kind: str, position: Position, data: dict[str, object]) -> bytes:
+    """Return one event, with its revision added to the data."""
+    head = f"id: {position}\nevent: {kind}\ndata: ".encode()
+    return head + dumps({**data, "revision": position.revision}) + b"\n"
+
+
+def encode_problem(document: object) -> bytes:
+    """Return the last event of a failed stream. It has no ID, so the stream can be resumed."""
+    return b"event: problem\ndata: " + dumps(document) + b"\n"

@@ -1,0 +1,196 @@
+"""Shares one watch among streams, and keeps its recent events so that a stream can resume.
+
+Servers keep no history of changes. A reader whose position a feed does not cover, because it is
+new, slow or was away, gets a `resync` event with the current state. Readers have no buffers.
+"""
+
+import asyncio
+from bisect import bisect_right
+from collections import deque
+from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
+from contextlib import AbstractAsyncContextManager, aclosing
+from operator import itemgetter
+from typing import Any
+
+import anyio
+import attrs
+
+import folkmoot
+from folkmoot.gateway.events import HEARTBEAT, Position, encode_event
+from folkmoot.gateway.problems import draining
+
+LINGER_S = 30.0
+IDLE_FEEDS_MAX = 256
+FEED_BYTES_MAX = 1 << 20
+TOTAL_BYTES = 32 << 20
+_CHUNK_BYTES = 16 << 10
+
+Data = dict[str, object]
+
+
+@attrs.frozen
+class Source:
+    """What a primitive contributes to a stream."""
+
+    watch: Callable[..., AbstractAsyncContextManager[Any]]
+    describe_change: Callable[[Any], tuple[str, Data]]
+    """Returns the name and data of an event."""
+    read_state: Callable[[], Awaitable[tuple[Data, int]]]
+    """Returns the data and revision of a `resync`."""
+
+    @classmethod
+    def of(
+        cls,
+        watch: Callable[..., AbstractAsyncContextManager[Any]],
+        describe_change: Callable[[Any], tuple[str, Data]],
+        describe_state: Callable[[Any], Data],
+    ) -> "Source":
+        """Return a source whose whole state fits into one event."""
+
+        async def read_state() -> tuple[Data, int]:
+            async with watch(initial=True) as changes:
+                first = await anext(changes)
+            return describe_state(first.snapshot), first.revision
+
+        return cls(watch, describe_change, read_state)
+
+
+class Feed:
+    """One watch. `_events` holds every event after `_floor`, in order."""
+
+    def __init__(self, source: Source, bytes_max: Callable[[], int]) -> None:
+        self.readers = 0
+        self._source = source
+        self._bytes_max = bytes_max
+        self._events: deque[tuple[Position, bytes]] = deque()
+        self._size = 0
+        self._floor = Position(0)
+        self._known_revision = 0
+        self._changed = asyncio.Event()
+        self._error: Exception | None = None
+        self.task = asyncio.create_task(self._follow())
+
+    async def read(
+        self, position: Position | None, heartbeat_s: float
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the events after a position."""
+        while not self._known_revision:
+            await self._wait()
+        if position is None or position.revision > self._known_revision:
+            position = Position(0)  # an ID from the future may be of a restored cluster
+        if position >= self._floor:
+            yield HEARTBEAT
+        while True:
+            if position < self._floor:
+                position, chunk = await self._resync()
+            else:
+                position, chunk = self._after(position)
+            if not chunk:
+                with anyio.move_on_after(heartbeat_s):
+                    await self._wait()
+                    continue
+            yield chunk or HEARTBEAT
+
+    async def _wait(self) -> None:
+        if self._error is not None:
+            raise self._error
+        await self._changed.wait()
+
+    async def _resync(self) -> tuple[Position, bytes]:
+        state, revision = await self._source.read_state()
+        self._known_revision = max(self._known_revision, revision)
+        return Position(revision), encode_event("resync", Position(revision), state)
+
+    def _after(self, position: Position) -> tuple[Position, bytes]:
+        start, chunk = bisect_right(self._events, position, key=itemgetter(0)), b""
+        for index in range(start, len(self._events)):
+            position, event = self._events[index]
+            chunk += event
+            if len(chunk) >= _CHUNK_BYTES:
+                break
+        return position, chunk
+
+    async def _follow(self) -> None:
+        try:
+            async with self._source.watch() as changes:
+                self._restart(changes.revision)
+                unread = 0
+                async for change in changes:
+                    if isinstance(change, folkmoot.Resync):
+                        self._restart(change.revision)
+                    elif (unread := unread + self._append(change)) >= _CHUNK_BYTES:
+                        unread = 0
+                        await asyncio.sleep(0)  # readers get a burst before it is trimmed
+                    del change  # a snapshot can be large
+        except Exception as error:  # noqa: BLE001 - each reader raises it
+            self._error = error
+        finally:
+            self._error = self._error or draining()
+            self._changed.set()
+
+    def _restart(self, revision: int) -> None:
+        self._events.clear()
+        self._size, self._floor = 0, Position(revision)
+        self._announce(revision)
+
+    def _append(self, change: Any) -> int:
+        last = self._events[-1][0] if self._events else Position(0)
+        ordinal = last.ordinal + 1 if last.revision == change.revision else 1
+        position = Position(change.revision, ordinal)
+        kind, data = self._source.describe_change(change)
+        event = encode_event(kind, position, data)
+        while self._size > self._bytes_max():
+            self._floor, dropped = self._events.popleft()
+            self._size -= len(dropped)
+        self._events.append((position, event))
+        self._size += len(event)
+        self._announce(change.revision)
+        return len(event)
+
+    def _announce(self, revision: int) -> None:
+        self._known_revision = max(self._known_revision, revision)
+        self._changed.set()
+        self._changed.clear()
+
+
+class Feeds:
+    """All feeds of one gateway. A feed outlives its last reader, who may reconnect."""
+
+    def __init__(self, heartbeat_s: float) -> None:
+        self._heartbeat_s = heartbeat_s
+        self._feeds: dict[Hashable, Feed] = {}
+        self._idle: dict[Hashable, asyncio.TimerHandle] = {}
+
+    async def read(
+        self, key: Hashable, source: Source, position: Position | None
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield a source's events. `key` must identify both the source and the caller's rights."""
+        if timer := self._idle.pop(key, None):
+            timer.cancel()
+        feed = self._feeds.get(key)
+        if feed is None or feed.task.done():
+            feed = self._feeds[key] = Feed(source, self._bytes_per_feed)
+        feed.readers += 1
+        try:
+            async with aclosing(feed.read(position, self._heartbeat_s)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        finally:
+            feed.readers -= 1
+            if not feed.readers and self._feeds.get(key) is feed:
+                self._idle[key] = asyncio.get_running_loop().call_later(LINGER_S, self._drop, key)
+                if len(self._idle) > IDLE_FEEDS_MAX:
+                    self._drop(next(iter(self._idle)))
+
+    def close(self) -> None:
+        """Stop all watches."""
+        for key in list(self._feeds):
+            self._drop(key)
+
+    def _drop(self, key: Hashable) -> None:
+        if timer := self._idle.pop(key, None):
+            timer.cancel()
+        self._feeds.pop(key).task.cancel()
+
+    def _bytes_per_feed(self) -> int:
+        return min(FEED_BYTES_MAX, max(TOTAL_BYTES // (len(self._feeds) or 1), _CHUNK_BYTES))

@@ -1,0 +1,108 @@
+"""Errors as RFC 9457 problem documents."""
+
+import math
+from collections.abc import Mapping
+from http import HTTPStatus
+
+from starlette.exceptions import HTTPException
+from starlette.responses import Response
+
+import folkmoot
+from folkmoot.gateway.schemas import Applied, ProblemDocument
+from folkmoot.gateway.values import dumps
+
+MEDIA_TYPE = "application/problem+json"
+
+_STATUS: dict[type, int] = {
+    folkmoot.UsageError: 400,
+    folkmoot.BadCommand: 400,
+    folkmoot.PermissionDenied: 403,
+    folkmoot.CommandError: 409,
+    folkmoot.ConditionFailed: 412,
+    folkmoot.TooLarge: 413,
+    folkmoot.LimitExceeded: 429,
+    folkmoot.ClosedError: 503,
+    folkmoot.FolkmootError: 503,
+    folkmoot.OutcomeUnknown: 504,
+    folkmoot.StorageFull: 507,
+}
+"""The most specific class of an error decides."""
+
+
+class Problem(Exception):
+    """An error response."""
+
+    def __init__(
+        self,
+        status: int,
+        code: str,
+        detail: str,
+        *,
+        applied: Applied = "no",
+        retry_after: float | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> None:
+        super().__init__(detail)
+        self.status = status
+        self.headers = dict(headers or {})
+        self.document = ProblemDocument(
+            title=HTTPStatus(status).phrase,
+            status=status,
+            code=code,
+            detail=detail,
+            applied=applied,
+        )
+        if retry_after is not None:
+            self.document["retry_after"] = retry_after
+            self.headers["Retry-After"] = str(math.ceil(retry_after))
+
+    def response(self) -> Response:
+        """Return the HTTP response."""
+        return Response(dumps(self.document), self.status, self.headers, MEDIA_TYPE)
+
+
+def problem_of(error: Exception) -> Problem:
+    """Translate any error. An unexpected one reveals nothing, and may follow a write."""
+    match error:
+        case Problem():
+            return error
+        case HTTPException(status_code=status):
+            code = "method_not_allowed" if status == 405 else "unknown_route"
+            detail = "no such operation: see /openapi.json, and write a slash in a name as %2F"
+            return Problem(status, code, detail, headers=error.headers)
+        case folkmoot.GrantLost() | folkmoot.NotHeld():
+            return grant_lost(str(error))
+        case folkmoot.DecodeError():  # only reads return stored values
+            return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
+        case folkmoot.FolkmootError():
+            status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
+            applied: Applied = "unknown" if error.applied == "maybe" else error.applied
+            return Problem(status, error.code, str(error), applied=applied)
+    return Problem(500, "internal", "the gateway failed: see its log", applied="unknown")
+
+
+def invalid(detail: str) -> Problem:
+    """Return the problem for a malformed request."""
+    return Problem(400, folkmoot.UsageError.code, detail)
+
+
+def unauthorized(detail: str) -> Problem:
+    """Return the problem for a missing or rejected token."""
+    return Problem(401, "unauthorized", detail, headers={"WWW-Authenticate": "Bearer"})
+
+
+def overloaded(what: str, limit: int) -> Problem:
+    """Return the problem for one of the gateway's own limits."""
+    detail = f"the limit of {limit} {what} is reached: retry later, or use another gateway"
+    return Problem(503, "overloaded", detail, retry_after=1)
+
+
+def draining(applied: Applied = "no") -> Problem:
+    """Return the problem for a request that would delay shutdown."""
+    detail = "this gateway is stopping: finish within the current validity, and use another one"
+    return Problem(503, "draining", detail, applied=applied, retry_after=1)
+
+
+def grant_lost(reason: str) -> Problem:
+    """Return the problem for a grant that the caller does not hold."""
+    return Problem(410, "grant_lost", f"{reason}; stop the work that it guarded")

@@ -1,0 +1,1 @@
+"""The handlers under /v1, by primitive. Their docstrings appear in the OpenAPI document."""

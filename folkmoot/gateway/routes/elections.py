@@ -1,0 +1,86 @@
+"""Leader elections."""
+
+from functools import partial
+from typing import Any
+
+from typing_extensions import TypedDict
+
+import folkmoot
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.schemas import (
+    Codec,
+    Granted,
+    GrantTtl,
+    LastEventId,
+    Name,
+    Priority,
+    Value,
+    Wait,
+)
+from folkmoot.gateway.streams import EventStream, watch_stream
+from folkmoot.gateway.values import from_json, to_json
+
+router = router_for("elections")
+
+
+class Leader(TypedDict):
+    """A leader, and the value that it publishes."""
+
+    token: int
+    value: Any
+    client: str
+
+
+class ElectionState(TypedDict):
+    """The current leader, if any."""
+
+    leader: Leader | None
+
+
+@router.post("/{name}/campaign")
+async def campaign(
+    call: Caller,
+    name: Name,
+    body: Value = None,
+    priority: Priority = 0,
+    wait: Wait = 0,
+    ttl: GrantTtl = None,
+    codec: Codec = None,
+) -> Granted:
+    """Become the leader. The optional body is the value to publish, such as an address."""
+    election = call.cluster.election(name, codec=codec)
+    request = partial(election.acquire, value=from_json(body), priority=priority)
+    _, granted = await call.acquire(request, wait, ttl)
+    return granted
+
+
+@router.get("/{name}")
+async def get_leader(call: Caller, name: Name, codec: Codec = None) -> ElectionState:
+    """Look up the leader."""
+    return {"leader": _leader(await call.cluster.election(name, codec=codec).leader())}
+
+
+@router.get("/{name}/events", response_class=EventStream)
+async def watch_leader(
+    call: Caller, name: Name, codec: Codec = None, last_event_id: LastEventId = None
+) -> EventStream:
+    """Stream `resync`, `elected`, `proclaimed` and `vacant` events. Each has `leader`."""
+    watch = call.cluster.election(name, codec=codec).watch
+    source = Source.of(watch, _change, lambda leader: {"leader": _leader(leader)})
+    return watch_stream(call, ("election", name, codec), source, last_event_id)
+
+
+def _leader(leader: folkmoot.Leader[Any] | None) -> Leader | None:
+    if leader is None:
+        return None
+    return {"token": leader.token, "value": to_json(leader.value), "client": leader.client}
+
+
+def _change(
+    change: folkmoot.Elected[Any] | folkmoot.Proclaimed[Any] | folkmoot.Vacant,
+) -> tuple[str, Data]:
+    if isinstance(change, folkmoot.Vacant):
+        return "vacant", {"leader": None, "cause": change.cause}
+    kind = "elected" if isinstance(change, folkmoot.Elected) else "proclaimed"
+    return kind, {"leader": _leader(change.leader)}

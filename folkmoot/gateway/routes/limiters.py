@@ -1,0 +1,52 @@
+"""Rate limiters."""
+
+from contextlib import suppress
+from typing import Annotated
+
+from fastapi import Query
+
+import folkmoot
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.problems import Problem
+from folkmoot.gateway.schemas import (
+    DURATION_MAX_S,
+    Count,
+    Name,
+    Wait,
+)
+
+router = router_for("rate-limiters")
+
+
+@router.post("/{name}/acquire", status_code=204)
+async def acquire_rate(
+    call: Caller,
+    name: Name,
+    rate: Count,
+    per: Annotated[float, Query(ge=0.001, le=DURATION_MAX_S)] = 1,
+    burst: Annotated[int | None, Query(ge=1, le=1 << 30)] = None,
+    count: Count = 1,
+    wait: Wait = 0,
+) -> None:
+    """Take `count` permits, or fail with 429. A new limiter allows `rate` every `per` seconds."""
+    limiter = call.cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
+    try:
+        await limiter.acquire_nowait(count)
+        return
+    except folkmoot.Unavailable as error:
+        if isinstance(error.__cause__, folkmoot.OutcomeUnknown):  # permits may have been used
+            raise error.__cause__ from None
+        raise
+    except folkmoot.WouldBlock as error:
+        delay_s = error.retry_after or 0
+    if delay_s <= wait:
+        # An interrupted reservation is not always refunded.
+        with (
+            call.client.waiters.hold(),
+            call.interruptible("unknown"),
+            suppress(folkmoot.OperationTimeout),
+        ):
+            await limiter.acquire(count, timeout=wait)
+            return
+    detail = f"rate limiter {name!r} has too few permits: retry in {delay_s:g} s"
+    raise Problem(429, "rate_limited", detail, retry_after=delay_s)

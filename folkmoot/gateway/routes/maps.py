@@ -1,0 +1,257 @@
+"""Maps and values. A version is an ETag."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Annotated, Any, Literal
+
+from fastapi import Header, Path, Query, Response
+from typing_extensions import TypedDict
+
+import folkmoot
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.call import Call
+from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.problems import Problem
+from folkmoot.gateway.schemas import (
+    Codec,
+    Expiry,
+    Fence,
+    LastEventId,
+    Name,
+    Value,
+    Written,
+    parse_fence,
+)
+from folkmoot.gateway.settings import PAGE_KEYS_MAX
+from folkmoot.gateway.streams import EventStream, watch_stream
+from folkmoot.gateway.values import from_json, to_json
+
+maps = router_for("maps")
+values = router_for("values")
+
+Key = Annotated[str, Path(description="The key, percent-encoded. Slashes may stay as they are.")]
+IfMatch = Annotated[
+    str | None,
+    Header(pattern=r'^(\*|"[1-9][0-9]{0,17}"|[1-9][0-9]{0,17})$', description="One ETag, or `*`."),
+]
+IfAbsent = Annotated[Literal["*"] | None, Header(description="Write only if there is no value.")]
+IfChanged = Annotated[str | None, Header(description="Return 304 if the ETag is among these.")]
+_NOT_MODIFIED: dict[int | str, dict[str, Any]] = {304: {"description": "Not modified"}}
+_REPLACE_ATTEMPTS = 100
+
+
+class Entry(TypedDict):
+    """A value, its version, and the seconds until it expires."""
+
+    value: Any
+    version: int
+    ttl: float | None
+
+
+class Item(TypedDict):
+    """A key and its value."""
+
+    key: str
+    value: Any
+
+
+class Page(TypedDict):
+    """Items in key order. Unless `next` is null, pass it as `start` to continue."""
+
+    items: list[Item]
+    next: str | None
+    revision: int
+
+
+class Deletion(TypedDict):
+    """Whether there was a value to delete."""
+
+    deleted: bool
+
+
+@maps.put("/{name}/keys/{key:path}")
+async def set_key(
+    call: Caller,
+    name: Name,
+    key: Key,
+    body: Value,
+    ttl: Expiry = None,
+    fence: Fence = None,
+    codec: Codec = None,
+    if_match: IfMatch = None,
+    if_none_match: IfAbsent = None,
+) -> Written:
+    """Set a key to the body."""
+    proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
+    write = partial(proxy.set, key, from_json(body), ttl=ttl, fence=parse_fence(fence))
+    return await _set(call, write, partial(proxy.entry, key), if_match, if_none_match)
+
+
+@maps.get("/{name}/keys/{key:path}", response_model=Entry, responses=_NOT_MODIFIED)
+async def get_key(
+    call: Caller, name: Name, key: Key, codec: Codec = None, if_none_match: IfChanged = None
+) -> Entry | Response:
+    """Read a key."""
+    entry = await call.cluster.map(name, codec=codec).entry(key)
+    if entry is None:
+        raise Problem(404, "not_found", f"map {name!r} has no key {key!r}")
+    return _entry(call, entry, if_none_match)
+
+
+@maps.delete("/{name}/keys/{key:path}")
+async def delete_key(
+    call: Caller, name: Name, key: Key, fence: Fence = None, if_match: IfMatch = None
+) -> Deletion:
+    """Delete a key."""
+    proxy = call.client.keep_open(call.cluster.map(name))
+    return await _delete(partial(proxy.delete, key, fence=parse_fence(fence)), if_match)
+
+
+@maps.get("/{name}")
+async def list_keys(
+    call: Caller,
+    name: Name,
+    prefix: str = "",
+    start: str = "",
+    limit: Annotated[int, Query(ge=1, le=PAGE_KEYS_MAX)] = 100,
+    codec: Codec = None,
+) -> Page:
+    """Read one page of keys and values. Large values make it shorter than `limit`."""
+    return await _page(call.cluster.map(name, codec=codec), prefix, start, limit)
+
+
+@maps.get("/{name}/events", response_class=EventStream)
+async def watch_map(
+    call: Caller,
+    name: Name,
+    key: str | None = None,
+    prefix: str | None = None,
+    codec: Codec = None,
+    last_event_id: LastEventId = None,
+) -> EventStream:
+    """Stream `resync` (the first page), `set` and `deleted` events."""
+    proxy = call.cluster.map(name, codec=codec)
+    watch = partial(proxy.watch, key=key, prefix=prefix)
+
+    async def first_page() -> tuple[Data, int]:
+        page = await _page(proxy, prefix or "", "", PAGE_KEYS_MAX)
+        return dict(page), page["revision"]
+
+    if key is None:
+        source = Source(watch, _key_change, first_page)
+    else:
+        source = Source.of(watch, _key_change, lambda found: {"items": _items(found), "next": None})
+    return watch_stream(call, ("map", name, key, prefix, codec), source, last_event_id)
+
+
+@values.put("/{name}")
+async def set_value(
+    call: Caller,
+    name: Name,
+    body: Value,
+    ttl: Expiry = None,
+    fence: Fence = None,
+    codec: Codec = None,
+    if_match: IfMatch = None,
+    if_none_match: IfAbsent = None,
+) -> Written:
+    """Set a value to the body."""
+    proxy = call.client.keep_open(call.cluster.value(name, codec=codec))
+    write = partial(proxy.set, from_json(body), ttl=ttl, fence=parse_fence(fence))
+    return await _set(call, write, proxy.entry, if_match, if_none_match)
+
+
+@values.get("/{name}", response_model=Entry, responses=_NOT_MODIFIED)
+async def get_value(
+    call: Caller, name: Name, codec: Codec = None, if_none_match: IfChanged = None
+) -> Entry | Response:
+    """Read a value."""
+    entry = await call.cluster.value(name, codec=codec).entry()
+    if entry is None:
+        raise Problem(404, "not_found", f"value {name!r} is not set")
+    return _entry(call, entry, if_none_match)
+
+
+@values.delete("/{name}")
+async def delete_value(
+    call: Caller, name: Name, fence: Fence = None, if_match: IfMatch = None
+) -> Deletion:
+    """Unset a value."""
+    return await _delete(
+        partial(call.cluster.value(name).delete, fence=parse_fence(fence)), if_match
+    )
+
+
+@values.get("/{name}/events", response_class=EventStream)
+async def watch_value(
+    call: Caller, name: Name, codec: Codec = None, last_event_id: LastEventId = None
+) -> EventStream:
+    """Stream `resync` (without `value` if it is unset), `set` and `deleted` events."""
+    watch = call.cluster.value(name, codec=codec).watch
+    source = Source.of(watch, _change, lambda found: {"value": to_json(found[""])} if found else {})
+    return watch_stream(call, ("value", name, codec), source, last_event_id)
+
+
+_Write = Callable[..., Awaitable[int]]
+_Read = Callable[[], Awaitable[folkmoot.Entry[Any] | None]]
+
+
+async def _set(
+    call: Call, write: _Write, read: _Read, if_match: str | None, if_none_match: str | None
+) -> Written:
+    if if_match and if_none_match:
+        raise folkmoot.ConditionFailed("If-Match and If-None-Match cannot both hold: send one")
+    if if_match == "*":
+        revision = await _replace(write, read)
+    else:
+        revision = await write(if_version=0 if if_none_match else _version(if_match))
+    call.etag = f'"{revision}"'
+    return {"revision": revision}
+
+
+async def _replace(write: _Write, read: _Read) -> int:
+    for _ in range(_REPLACE_ATTEMPTS):
+        if (entry := await read()) is None:
+            raise folkmoot.ConditionFailed("If-Match failed: there is no value")
+        with suppress(folkmoot.ConditionFailed):
+            return await write(if_version=entry.version)
+    raise folkmoot.Overloaded("other clients keep changing the value: retry")
+
+
+async def _delete(delete: Callable[..., Awaitable[object]], if_match: str | None) -> Deletion:
+    deleted = bool(await delete(if_version=_version(if_match)))
+    if if_match and not deleted:
+        raise folkmoot.ConditionFailed("If-Match failed: there is no value")
+    return {"deleted": deleted}
+
+
+def _version(if_match: str | None) -> int | None:
+    return None if if_match is None or if_match == "*" else int(if_match.strip('"'))
+
+
+def _entry(call: Call, entry: folkmoot.Entry[Any], if_none_match: str | None) -> Entry | Response:
+    call.etag = f'"{entry.version}"'
+    if if_none_match and (if_none_match == "*" or call.etag in if_none_match):
+        return Response(status_code=304)
+    return {"value": to_json(entry.value), "version": entry.version, "ttl": entry.ttl}
+
+
+async def _page(proxy: folkmoot.Map[Any], prefix: str, start: str, limit: int) -> Page:
+    page = await proxy.page(prefix=prefix, start=start, limit=limit)
+    return {"items": _items(page.items), "next": page.next, "revision": page.revision}
+
+
+def _items(found: dict[str, Any]) -> list[Item]:
+    return [{"key": key, "value": to_json(value)} for key, value in found.items()]
+
+
+def _change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
+    if isinstance(change, folkmoot.Changed):
+        return "set", {"value": to_json(change.value)}
+    return "deleted", {"reason": change.reason}
+
+
+def _key_change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
+    kind, data = _change(change)
+    return kind, {"key": change.key, **data}

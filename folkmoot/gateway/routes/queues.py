@@ -1,0 +1,88 @@
+"""Work queues. `grants` acknowledges and fails their items."""
+
+from typing import Any
+
+from typing_extensions import TypedDict
+
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.schemas import (
+    Codec,
+    Delay,
+    Fence,
+    Granted,
+    GrantTtl,
+    Name,
+    Priority,
+    Value,
+    Wait,
+    parse_fence,
+)
+from folkmoot.gateway.values import from_json, to_json
+
+router = router_for("queues")
+
+
+class Queued(TypedDict):
+    """The ID of a new item."""
+
+    item: int
+
+
+class Claimed(Granted):
+    """An item in progress. It is delivered again unless it is acknowledged in time."""
+
+    item: int
+    attempt: int
+    value: Any
+
+
+class QueueState(TypedDict):
+    """The number of items in each state, and of waiting workers."""
+
+    ready: int
+    delayed: int
+    delivered: int
+    dead: int
+    waiting: int
+
+
+@router.post("/{name}/items")
+async def put_item(
+    call: Caller,
+    name: Name,
+    body: Value,
+    priority: Priority = 0,
+    delay: Delay = None,
+    key: str = "",
+    fence: Fence = None,
+    codec: Codec = None,
+) -> Queued:
+    """Add the body to a queue. Items with the same `key` are delivered one at a time."""
+    queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
+    item = await queue.put(
+        from_json(body), priority=priority, delay=delay, key=key, fence=parse_fence(fence)
+    )
+    return {"item": item}
+
+
+@router.post("/{name}/take")
+async def take_item(
+    call: Caller, name: Name, wait: Wait = 0, ttl: GrantTtl = None, codec: Codec = None
+) -> Claimed:
+    """Claim the next item."""
+    queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
+    task, granted = await call.acquire(queue.obtain, wait, ttl)
+    return {**granted, "item": task.id, "attempt": task.attempt, "value": to_json(task.value)}
+
+
+@router.get("/{name}")
+async def describe_queue(call: Caller, name: Name) -> QueueState:
+    """Count a queue's items."""
+    state = await call.cluster.queue(name).describe()
+    return {
+        "ready": state.ready,
+        "delayed": state.delayed,
+        "delivered": state.delivered,
+        "dead": state.dead,
+        "waiting": state.waiting,
+    }

@@ -1,0 +1,110 @@
+"""Service registries."""
+
+from functools import partial
+from typing import Annotated, Any
+
+from fastapi import Path
+from pydantic import BaseModel, Field
+from typing_extensions import TypedDict
+
+import folkmoot
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.schemas import (
+    GrantTtl,
+    LastEventId,
+    Leased,
+    Name,
+)
+from folkmoot.gateway.streams import EventStream, watch_stream
+from folkmoot.gateway.values import from_json, to_json
+
+router = router_for("registries")
+
+Service = Annotated[str, Path(min_length=1, description="The service name, percent-encoded.")]
+
+
+class NewInstance(BaseModel, extra="forbid", strict=True):
+    """An instance to register."""
+
+    address: str
+    metadata: dict[str, Any] = Field(default_factory=dict)
+
+
+class Instance(TypedDict):
+    """A registered instance."""
+
+    address: str
+    metadata: dict[str, Any]
+    healthy: bool
+
+
+class Instances(TypedDict):
+    """The instances of a service."""
+
+    instances: list[Instance]
+
+
+class Services(TypedDict):
+    """The services that have an instance."""
+
+    services: list[str]
+
+
+@router.post("/{name}/services/{service}")
+async def register(
+    call: Caller, name: Name, service: Service, body: NewInstance, ttl: GrantTtl = None
+) -> Leased:
+    """List an instance for as long as its grant is renewed."""
+    metadata = {key: from_json(value) for key, value in body.metadata.items()}
+    registration = call.cluster.registry(name).register(service, body.address, metadata)
+    call.gateway.leases.check_open()
+    lease, validity = await call.gateway.leases.add(
+        call.client, registration, ttl, call.received_at
+    )
+    return {"id": lease.id, **validity}
+
+
+@router.get("/{name}/services/{service}")
+async def list_instances(
+    call: Caller, name: Name, service: Service, unhealthy: bool = False
+) -> Instances:
+    """List the healthy instances of a service, or with `unhealthy` all of them."""
+    found = await call.cluster.registry(name).instances(service, unhealthy=unhealthy)
+    return {"instances": [_instance(one) for one in found]}
+
+
+@router.get("/{name}")
+async def list_services(call: Caller, name: Name) -> Services:
+    """List the services."""
+    return {"services": await call.cluster.registry(name).services()}
+
+
+@router.get("/{name}/services/{service}/events", response_class=EventStream)
+async def watch_service(
+    call: Caller, name: Name, service: Service, last_event_id: LastEventId = None
+) -> EventStream:
+    """Stream `resync`, `set` and `deleted` events. `key` identifies an instance."""
+    source = Source.of(partial(call.cluster.registry(name).watch, service), _change, _state)
+    return watch_stream(call, ("registry", name, service), source, last_event_id)
+
+
+def _instance(instance: folkmoot.Instance) -> Instance:
+    metadata = {key: to_json(value) for key, value in instance.metadata.items()}
+    return {"address": instance.address, "metadata": metadata, "healthy": instance.is_healthy}
+
+
+def _state(found: dict[str, object]) -> Data:
+    return {
+        "instances": [
+            {"key": key, **_instance(one)}
+            for key, one in found.items()
+            if isinstance(one, folkmoot.Instance)
+        ]
+    }
+
+
+def _change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
+    if isinstance(change, folkmoot.Changed) and isinstance(change.value, folkmoot.Instance):
+        return "set", {"key": change.key, **_instance(change.value)}
+    return "deleted", {"key": change.key}

@@ -1,0 +1,214 @@
+"""Transactions: a list of writes, of which all or none are applied."""
+
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import Annotated, Any, Literal
+
+from fastapi import Body
+from pydantic import BaseModel, Field
+from typing_extensions import TypedDict
+
+import folkmoot
+from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.call import Call
+from folkmoot.gateway.problems import Problem, invalid, problem_of
+from folkmoot.gateway.schemas import (
+    DURATION_MAX_S,
+    CodecName,
+    Fence,
+    Integer,
+    parse_fence,
+)
+from folkmoot.gateway.settings import OPERATIONS_MAX
+from folkmoot.gateway.values import from_json, to_json
+
+router = router_for("transactions")
+
+Version = Annotated[int, Field(ge=0, description="The required version; 0 requires absence.")]
+Seconds = Annotated[float, Field(gt=0, le=DURATION_MAX_S)]
+
+
+class _Named(BaseModel, extra="forbid", strict=True):
+    name: Annotated[str, Field(min_length=1)]
+
+
+class _WithValue(_Named):
+    value: Any
+    codec: CodecName | None = None
+
+
+class MapSet(_WithValue):
+    """Set a key. The result is its version."""
+
+    op: Literal["map.set"]
+    key: str
+    ttl: Seconds | None = None
+    if_version: Version | None = None
+
+
+class MapDelete(_Named):
+    """Delete a key, which must exist. The result is the revision."""
+
+    op: Literal["map.delete"]
+    key: str
+    if_version: Version | None = None
+
+
+class MapCheck(_Named):
+    """Require a key's version."""
+
+    op: Literal["map.check"]
+    key: str
+    if_version: Version
+
+
+class ValueSet(_WithValue):
+    """Set a value. The result is its version."""
+
+    op: Literal["value.set"]
+    ttl: Seconds | None = None
+    if_version: Version | None = None
+
+
+class ValueDelete(_Named):
+    """Unset a value, which must be set."""
+
+    op: Literal["value.delete"]
+    if_version: Version | None = None
+
+
+class CounterAdd(_Named):
+    """Add to a counter. The result is its new value."""
+
+    op: Literal["counter.add"]
+    by: Integer = 1
+
+
+class CounterSet(_Named):
+    """Set a counter. The result is the revision."""
+
+    op: Literal["counter.set"]
+    value: Integer
+
+
+class TopicPublish(_WithValue):
+    """Publish a message. The result is its revision."""
+
+    op: Literal["topic.publish"]
+
+
+class QueuePut(_WithValue):
+    """Add an item. The result is its ID."""
+
+    op: Literal["queue.put"]
+    priority: int = 0
+    delay: Annotated[float, Field(ge=0, le=DURATION_MAX_S)] = 0
+    key: str = ""
+
+
+class QueueAck(BaseModel, extra="forbid", strict=True):
+    """Acknowledge an item, by the ID of its grant."""
+
+    op: Literal["queue.ack"]
+    id: str
+
+
+Write = (
+    MapSet
+    | MapDelete
+    | MapCheck
+    | ValueSet
+    | ValueDelete
+    | CounterAdd
+    | CounterSet
+    | TopicPublish
+    | QueuePut
+)
+Operations = Annotated[
+    list[Annotated[Write | QueueAck, Field(discriminator="op")]],
+    Body(min_length=1, max_length=OPERATIONS_MAX),
+]
+
+
+class Committed(TypedDict):
+    """The result of each operation, in order."""
+
+    results: list[Any]
+
+
+@router.post("")
+async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committed:
+    """Apply all operations or none. A problem's `operation` is the index of the rejected one."""
+    outcomes: list[folkmoot.Outcome[Any]] = []
+    try:
+        async with AsyncExitStack() as stack:
+            tasks = await _claimed_tasks(call, body, stack)
+            async with call.cluster.transaction() as transaction:
+                if fence is not None:
+                    transaction.require(parse_fence(fence))
+                outcomes += [
+                    transaction.do(
+                        tasks[one.id].release
+                        if isinstance(one, QueueAck)
+                        else _method(call.cluster, one)
+                    )
+                    for one in body
+                ]
+    except folkmoot.CommandError as error:
+        raise _rejection(error, outcomes) from None
+    return {"results": [to_json(outcome.value) for outcome in outcomes]}
+
+
+async def _claimed_tasks(
+    call: Call, operations: Operations, stack: AsyncExitStack
+) -> dict[str, folkmoot.Task[Any]]:
+    """Begin to release the acknowledged items, in a fixed order that cannot deadlock."""
+    tasks = {}
+    for id in sorted(one.id for one in operations if isinstance(one, QueueAck)):
+        lease = call.gateway.leases.find(call.client, id)
+        if id in tasks or not isinstance(lease.subject, folkmoot.Task):
+            raise invalid("each queue.ack needs the grant ID of a different queue item")
+        await stack.enter_async_context(lease.release())
+        tasks[id] = lease.subject
+    return tasks
+
+
+def _method(cluster: folkmoot.Cluster, write: Write) -> Callable[[], Any]:
+    """Return the proxy's method, with its arguments bound."""
+    name, codec = write.name, getattr(write, "codec", None)
+    value = from_json(getattr(write, "value", None))
+    match write:
+        case MapSet(key=key, ttl=ttl, if_version=version):
+            return partial(
+                cluster.map(name, codec=codec).set, key, value, ttl=ttl, if_version=version
+            )
+        case MapDelete():
+            return partial(cluster.map(name).delete, write.key, if_version=write.if_version)
+        case MapCheck():
+            return partial(cluster.map(name).check, write.key, if_version=write.if_version)
+        case ValueSet(ttl=ttl, if_version=version):
+            return partial(cluster.value(name, codec=codec).set, value, ttl=ttl, if_version=version)
+        case ValueDelete():
+            return partial(cluster.value(name).delete, if_version=write.if_version)
+        case CounterAdd():
+            return partial(cluster.counter(name).add, from_json(write.by))
+        case CounterSet():
+            return partial(cluster.counter(name).set, value)
+        case TopicPublish():
+            return partial(cluster.topic(name, codec=codec).publish, value)
+        case QueuePut():
+            put = cluster.queue(name, codec=codec).put
+            return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)
+
+
+def _rejection(error: folkmoot.CommandError, outcomes: list[folkmoot.Outcome[Any]]) -> Problem:
+    problem = problem_of(error)
+    for index, outcome in enumerate(outcomes):
+        try:
+            _ = outcome.value
+        except folkmoot.FolkmootError as own:
+            if own is error:
+                problem.document["operation"] = index
+                break
+    return problem

@@ -1,0 +1,139 @@
+"""Starts a gateway, and stops it without breaking a promise."""
+
+import asyncio
+import ipaddress
+import logging
+import re
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+from typing import Any
+
+import anyio
+import uvicorn
+
+from folkmoot import ConfigError
+from folkmoot.api.url import addresses_of
+from folkmoot.gateway.app import create_app
+from folkmoot.gateway.connection import Connection
+from folkmoot.gateway.settings import Settings
+from folkmoot.gateway.state import Gateway
+from folkmoot.transport.address import format_address, parse_address
+from folkmoot.transport.credentials import Credentials, HttpsCertificate
+
+logger = logging.getLogger("folkmoot.gateway")
+
+_FINISH_S = 2
+"""How long requests in flight get at shutdown, both before and after the sessions close."""
+_KEEP_ALIVE_S = 120
+"""Longer than the idle timeouts of common clients and proxies, so that they close first."""
+
+
+class _Server(uvicorn.Server):
+    def capture_signals(self) -> Any:
+        """Leave signals to the caller: uvicorn would stop listening while grants are valid."""
+        return nullcontext()
+
+
+@asynccontextmanager
+async def serve(settings: Settings) -> AsyncIterator[Gateway]:
+    """Run a gateway during a block. However the block ends, the gateway drains first."""
+    gateway = Gateway(settings)
+    _check_settings(gateway)
+    server = _Server(_configure(gateway))
+    with _listen(gateway) as listener:
+        try:
+            await gateway.clients.start()
+        except BaseException:
+            with anyio.CancelScope(shield=True):
+                await gateway.clients.close()
+            raise
+        serving = asyncio.create_task(server.serve([listener]))
+        try:
+            yield gateway
+        finally:
+            with anyio.CancelScope(shield=True):
+                await _drain(gateway, server, serving)
+
+
+async def _drain(gateway: Gateway, server: uvicorn.Server, serving: asyncio.Task[None]) -> None:
+    gateway.draining.set_result(None)
+    if left_s := gateway.leases.stop_promising():
+        logger.warning("waiting up to %.1f s for grants to be released or expire", left_s)
+    await gateway.leases.drain()
+    gateway.feeds.close()
+    server.should_exit = True
+    await asyncio.wait([serving], timeout=_FINISH_S)
+    try:
+        await gateway.clients.close()
+    finally:
+        await serving
+
+
+def _check_settings(gateway: Gateway) -> None:
+    settings = gateway.settings
+    if bool(settings.https_cert) != bool(settings.https_key):
+        raise ConfigError("--https-cert and --https-key must be given together")
+    for origin in settings.allowed_origins:
+        if not re.fullmatch(r"[a-z][a-z0-9+.-]*://[^/*\sA-Z]+", origin):
+            raise ConfigError(f"--allow-origin is {origin!r}: write it like https://example.com")
+    for host in settings.allowed_hosts:
+        if not re.fullmatch(r"[\w.-]+", host):
+            raise ConfigError(f"--allow-host is {host!r}: expected one host name, without a port")
+    if gateway.clients.needs_token:
+        # Report a bad URL or CA file now, not to the first caller.
+        addresses_of(settings.url)
+        Credentials(settings.client.tls.directory, anonymous_in="any")
+
+
+def _configure(gateway: Gateway) -> uvicorn.Config:
+    settings = gateway.settings
+    protocol: Any = partial(Connection, settings.limits)
+    config = uvicorn.Config(
+        create_app(gateway),
+        http=protocol,
+        ws="none",
+        lifespan="off",
+        log_config=None,
+        access_log=False,  # paths contain grant IDs and keys
+        proxy_headers=False,
+        server_header=False,
+        timeout_keep_alive=_KEEP_ALIVE_S,
+        timeout_graceful_shutdown=2 * _FINISH_S,
+    )
+    config.load()
+    if settings.https_cert and settings.https_key:
+        config.ssl = HttpsCertificate(settings.https_cert, settings.https_key).context
+    return config
+
+
+def _listen(gateway: Gateway) -> socket.socket:
+    settings = gateway.settings
+    host, port = parse_address(settings.listen)
+    try:
+        family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
+        if not ipaddress.ip_address(address[0]).is_loopback:
+            _check_exposure(gateway)
+        listener = socket.create_server(address, family=family)
+    except OSError as error:
+        raise ConfigError(f"the gateway cannot listen on {settings.listen}: {error}") from None
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # connections inherit it
+    scheme = "https" if settings.https_cert else "http"
+    gateway.address = f"{scheme}://{format_address(*listener.getsockname()[:2])}"
+    return listener
+
+
+def _check_exposure(gateway: Gateway) -> None:
+    settings = gateway.settings
+    if not gateway.clients.needs_token:
+        risk = f"anyone who can reach {settings.listen} can read and change all data"
+        remedy = "use a cluster with TLS and tokens"
+    elif not settings.https_cert:
+        risk = f"tokens and data would reach {settings.listen} unencrypted"
+        remedy = "pass --https-cert and --https-key"
+    else:
+        return
+    if not settings.insecure:
+        raise ConfigError(f"{risk}: {remedy}, or pass --insecure on a network that you trust")
+    logger.warning("%s (--insecure)", risk)

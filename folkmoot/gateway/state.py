@@ -1,0 +1,22 @@
+"""What all requests of one gateway share."""
+
+import asyncio
+
+from folkmoot.gateway.clients import ClientPool
+from folkmoot.gateway.feeds import Feeds
+from folkmoot.gateway.leases import Leases
+from folkmoot.gateway.settings import Settings
+
+
+class Gateway:
+    """The state of one gateway. Create it in the event loop."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.address = ""
+        """The base URL, once it is listening."""
+        self.clients = ClientPool(settings)
+        self.leases = Leases()
+        self.feeds = Feeds(settings.limits.heartbeat_s)
+        self.draining = asyncio.Future[None]()
+        """Done once shutdown has begun."""

@@ -1,0 +1,73 @@
+"""Streaming responses."""
+
+from collections.abc import AsyncGenerator, Hashable
+from contextlib import aclosing
+
+import anyio
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+import folkmoot
+from folkmoot.gateway.call import Call
+from folkmoot.gateway.events import HEARTBEAT, Position, encode_problem
+from folkmoot.gateway.feeds import Source
+from folkmoot.gateway.problems import Problem, problem_of
+
+_HEADERS = (
+    (b"content-type", b"text/event-stream"),
+    (b"cache-control", b"no-store"),
+    (b"x-accel-buffering", b"no"),
+)
+
+
+class EventStream(Response):
+    """Server-Sent Events. An error before the first chunk is an ordinary error response."""
+
+    media_type = "text/event-stream"
+
+    def __init__(
+        self, call: Call, chunks: AsyncGenerator[bytes, None], status_code: int = 200
+    ) -> None:
+        super().__init__(status_code=status_code)
+        self._call = call
+        self._chunks = chunks
+        self._has_started = False
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Stream until the caller disconnects, the gateway drains or the source fails."""
+        last = b""
+        try:
+            with self._call.client.streams.hold(), self._call.interruptible():
+                async with aclosing(self._chunks):
+                    await self._stream(send)
+        except (Problem, folkmoot.FolkmootError) as error:
+            if not self._has_started:
+                raise
+            last = encode_problem(problem_of(error).document)
+        await send({"type": "http.response.body", "body": last})
+
+    async def _stream(self, send: Send) -> None:
+        chunk = None
+        with anyio.move_on_after(self._call.gateway.settings.timeout_s or None):
+            chunk = await anext(self._chunks)
+        if chunk is None:
+            raise _unreachable()
+        await send({"type": "http.response.start", "status": 200, "headers": list(_HEADERS)})
+        self._has_started = True
+        while chunk is not None:
+            await send({"type": "http.response.body", "body": chunk, "more_body": True})
+            chunk = await anext(self._chunks, None)
+            if chunk is HEARTBEAT and not self._call.cluster.session_remaining():
+                raise _unreachable()
+
+
+def watch_stream(
+    call: Call, key: Hashable, source: Source, last_event_id: str | None
+) -> EventStream:
+    """Return a watch's stream. One client's streams with equal keys share a feed."""
+    position = Position.parse(last_event_id) if last_event_id else None
+    return EventStream(call, call.gateway.feeds.read((call.client, key), source, position))
+
+
+def _unreachable() -> folkmoot.Unavailable:
+    return folkmoot.Unavailable("the cluster is not responding: retry, or use another gateway")

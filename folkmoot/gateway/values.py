@@ -1,0 +1,51 @@
+"""Converts between JSON text and stored values, using the tags of export files."""
+
+import base64
+import json
+from typing import Any
+
+from folkmoot import Undecodable, UsageError
+from folkmoot.gateway.settings import NESTING_MAX
+from folkmoot.primitives.values import json_form
+
+_encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
+
+from_json = json_form.from_form
+
+
+def to_json(value: object) -> Any:
+    """Return a value's JSON form. One bad value must not fail a whole listing or stream."""
+    if isinstance(value, Undecodable):
+        return {json_form.RAW: base64.b64encode(value.data).decode()}
+    try:
+        return json_form.to_form(value)
+    except RecursionError:
+        return {"$error": "the value is nested too deeply: read it with ?codec=bytes"}
+
+
+def dumps(document: object) -> bytes:
+    """Return one line of JSON."""
+    return (_encode(document) + "\n").encode()
+
+
+def loads(body: bytes) -> Any:
+    """Parse a request body. Raises UsageError."""
+    try:
+        document = json_form.loads(body.decode())
+    except ValueError as error:
+        raise UsageError(f"the body is not valid JSON (a string needs quotes): {error}") from None
+    if body.count(b"[") + body.count(b"{") > NESTING_MAX:
+        _check_nesting(document)
+    return document
+
+
+def _check_nesting(document: object) -> None:
+    level = [document]
+    for _ in range(NESTING_MAX + 1):
+        containers = [one for one in level if isinstance(one, dict | list)]
+        if not containers:
+            return
+        level = [
+            item for one in containers for item in (one.values() if isinstance(one, dict) else one)
+        ]
+    raise UsageError(f"the body is nested more than {NESTING_MAX} levels deep: flatten it")

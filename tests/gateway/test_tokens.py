@@ -1,0 +1,138 @@
+"""On a cluster with TLS, the caller's token decides."""
+
+import asyncio
+import shutil
+import ssl
+import subprocess
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot.cli.local.processes import local_cluster
+from folkmoot.gateway.settings import Limits
+from folkmoot.settings import certificates
+from tests.gateway.support import PROGRAM, Api, problem, running, until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
+
+REJECTED = (401, "unauthorized", "no")
+
+
+def command(cluster, line):
+    return subprocess.check_output(
+        [*PROGRAM, "--url", cluster.url, *line.split()], text=True
+    ).strip()
+
+
+def bearer(token):
+    return {"Authorization": f"Bearer {token}"}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with local_cluster(nodes=1, port=0, tls=True) as found:
+        found.start()
+        anyio.run(found.wait_ready, 30)
+        command(found, "access allow * open write lock")
+        command(found, "access allow ann private write")
+        command(found, "access on")
+        yield found
+
+
+@pytest.fixture(scope="module")
+def tokens(cluster):
+    return {name: command(cluster, f"token issue {name}") for name in ("ann", "bob", "eve")}
+
+
+@pytest.fixture
+def secured(cluster, tokens):
+    """Starts a gateway that has an administrator's certificate and a token of its own."""
+    tls = folkmoot.TlsConfig(directory=str(cluster.certificate), token=tokens["ann"])
+    return lambda **limits: running(
+        cluster.url, client=folkmoot.ClientConfig(tls=tls), limits=Limits(**limits)
+    )
+
+
+async def test_gateway_lends_no_rights(secured, tokens):
+    async with secured() as api:
+        await api.ok(f"GET {api.gateway.address}/readyz")
+        for headers in ({}, bearer(":secret"), bearer("x"), bearer(tokens["ann"][:-4] + "0000")):
+            assert problem(await api.get("maps/private", headers=headers)) == REJECTED
+        async with (
+            Api(api.gateway, headers=bearer(tokens["ann"])) as ann,
+            ann.events("maps/private/events"),
+        ):
+            for path in ("maps/private", "maps/private/events"):
+                assert problem(await api.get(path, headers=bearer(tokens["bob"]))) == (
+                    403,
+                    "permission_denied",
+                    "no",
+                )
+        assert (
+            problem(await api.get("maps/private", headers=bearer("other" + tokens["ann"])))
+            == REJECTED
+        )
+
+
+async def test_grants_and_quotas_belong_to_a_token(secured, tokens):
+    ann, bob = bearer(tokens["ann"]), bearer(tokens["bob"])
+    async with secured(grants=4) as api:
+        grant = await api.ok("POST locks/open%2Fa/acquire", headers=ann)
+        assert problem(await api.delete(f"grants/{grant['id']}", headers=bob))[0] == 410
+        assert problem(await api.post("locks/open%2Fb/acquire", headers=ann))[1] == "overloaded"
+        await api.ok("POST locks/open%2Fb/acquire", headers=bob)
+        await api.ok(f"POST grants/{grant['id']}/renew", headers=ann)
+
+
+async def test_holder_is_never_evicted(secured, tokens):
+    ann, bob = bearer(tokens["ann"]), bearer(tokens["bob"])
+    async with secured(tokens=1, idle_client_s=0.1) as api:
+        grant = await api.ok("POST locks/open%2Fc/acquire", headers=ann)
+        await anyio.sleep(0.3)
+        assert problem(await api.get("maps/open", headers=bob))[1] == "overloaded"
+        await api.ok(f"DELETE grants/{grant['id']}", headers=ann)
+        await api.ok("GET maps/open", headers=bob)
+        await until(lambda: not api.gateway.clients._clients)
+
+
+async def test_bad_tokens_evict_nothing(secured, tokens):
+    async with secured(tokens=1, unverified_tokens=2) as api:
+        await api.ok("GET maps/open", headers=bearer(tokens["ann"]))
+        before = dict(api.gateway.clients._clients)
+        wrong = [bearer(f"{tokens['ann'][:-4]}{number:04}") for number in range(10)]
+        responses = await asyncio.gather(*(api.get("maps/open", headers=one) for one in wrong))
+        assert {one.status_code for one in responses} == {401, 503}
+        assert api.gateway.clients._clients == before
+
+
+async def test_revocation_ends_access_but_not_a_validity(secured, cluster, tokens):
+    async with secured() as api, Api(api.gateway, headers=bearer(tokens["eve"])) as eve:
+        grant = await eve.ok("POST locks/open%2Fd/acquire?ttl=30")
+        async with eve.events("maps/open/events") as read:
+            await read()
+            await anyio.to_thread.run_sync(command, cluster, "token revoke eve")
+            assert (await read())[0] == "problem"
+        assert problem(await eve.get("maps/open")) == REJECTED
+        assert problem(await eve.post(f"grants/{grant['id']}/renew")) == REJECTED
+        assert (
+            problem(
+                await api.post("locks/open%2Fd/acquire?wait=0.5", headers=bearer(tokens["bob"]))
+            )[1]
+            == "not_granted"
+        )
+
+
+async def test_https_certificate_is_reloaded(tmp_path):
+    def install(name):
+        certificates.make_authority(tmp_path / name, name)
+        issued, _ = certificates.issue(tmp_path / name, "node", "1", hosts=["127.0.0.1"])
+        shutil.copytree(issued, tmp_path, dirs_exist_ok=True)
+        return ssl.create_default_context(cafile=issued / "ca.crt")  # noqa: TID251
+
+    old = install("old")
+    async with running(https_cert=f"{tmp_path}/tls.crt", https_key=f"{tmp_path}/tls.key") as api:
+        async with Api(api.gateway, verify=old) as client:
+            await client.ok("POST counters/c/add")
+        async with Api(api.gateway, verify=install("new")) as client:
+            assert await client.ok("GET counters/c") == {"value": 1}
