@@ -51,7 +51,7 @@ def on_files(files: Files, config: Any) -> Files:
         rows.append(f"| [{path.name}]({path.stem}.md) | {purpose} |")
         made[f"examples/{path.stem}.md"] = f"# {path.name}\n\n```python\n{source}```\n"
     made["examples/index.md"] = "# Examples\n\n| program | |\n|---|---|\n" + "\n".join(rows) + "\n"
-    for path in (ROOT / "deploy").rglob("*.*"):
+    for path in (*(ROOT / "deploy").rglob("*.*"), *(ROOT / "examples/gateway").glob("*.*")):
         made[path.relative_to(ROOT).as_posix()] = path.read_text(encoding="utf-8")
     for name, text in made.items():
         files.append(File.generated(config, name, content=text))
@@ -70,7 +70,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*SECURITY\.md", f"]({up}threat-model.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CHANGELOG\.md", f"]({up}changelog.md", markdown)
-    markdown = re.sub(r"\]\((?:\.\./)+deploy/", f"]({up}deploy/", markdown)
+    markdown = re.sub(r"\]\((?:\.\./)+(deploy|examples/gateway)/", rf"]({up}\1/", markdown)
     if page.file.src_uri in ("contributing.md", "threat-model.md", "changelog.md"):
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
