@@ -1,10 +1,10 @@
-# One server, and the command line: see docs/deploy.md.
+# The server, the gateway and the command line: see docs/deploy.md.
 ARG BASE=docker.io/library/python:3.13-slim
 
 FROM ${BASE} AS build
 COPY . /src
 RUN python -m venv /opt/folkmoot \
- && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast]' \
+ && /opt/folkmoot/bin/pip install --no-cache-dir '/src[fast,gateway]' \
  && /opt/folkmoot/bin/pip uninstall --yes pip setuptools
 
 FROM ${BASE}

@@ -1,5 +1,6 @@
-# Where an operator's commands run: kubectl exec folkmoot-admin-0 -- folkmoot member ls
-# They need the members' names, which resolve only inside, and a client's certificate.
+# Generated from deploy/helm/folkmoot by `python -m tests.e2e.deploy.chart`.
+# Runs administrative commands, which need a certificate and the members' in-cluster names:
+# kubectl exec folkmoot-admin-0 -- folkmoot member ls
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -13,33 +14,41 @@ spec:
       labels: { app.kubernetes.io/name: folkmoot-admin }
     spec:
       terminationGracePeriodSeconds: 1
-      enableServiceLinks: false
+      enableServiceLinks: false # FOLKMOOT_* variables are settings
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 7400
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 7400
         runAsNonRoot: true
         runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: admin
-          image: folkmoot
           command: [sleep, infinity]
-          env:
-            # The second service answers without a leader, too, when no pod is ready.
-            - { name: FOLKMOOT_URL, value: "folkmoots://folkmoot,folkmoot-members" }
-            - { name: FOLKMOOT_TLS_DIRECTORY, value: /etc/folkmoot/tls }
           resources:
-            requests: { cpu: 10m, memory: 64Mi }
-            limits: { memory: 1Gi }
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 10m
+              memory: 64Mi
+          image: folkmoot
+          terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+          env:
+            # The second service also responds when no pod is ready.
+            - { name: FOLKMOOT_URL, value: "folkmoots://folkmoot,folkmoot-members" }
+            - { name: FOLKMOOT_TLS_DIRECTORY, value: /etc/folkmoot/tls }
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
             - { name: tls, mountPath: /etc/folkmoot/tls, readOnly: true }
       volumes:
         - { name: tmp, emptyDir: {} }
         - name: tls
-          secret: { secretName: folkmoot-admin-tls, defaultMode: 288 } # 0440
+          secret: { secretName: "folkmoot-admin-tls", defaultMode: 288 } # 0440, readable through fsGroup

@@ -1,4 +1,5 @@
-# What programs connect to first: folkmoots://folkmoot
+# Generated from deploy/helm/folkmoot by `python -m tests.e2e.deploy.chart`.
+# The address that clients connect to first.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,21 +9,21 @@ spec:
   ports:
     - { name: client, port: 7400 }
 ---
-# A name for each pod.
+# A DNS name for each pod.
 apiVersion: v1
 kind: Service
 metadata:
   name: folkmoot-members
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # none is ready before they have found each other
+  publishNotReadyAddresses: true # pods must find each other to become ready
   selector: { app.kubernetes.io/name: folkmoot }
   ports:
     - { name: client, port: 7400 }
     - { name: peer, port: 7410 }
     - { name: admin, port: 7420 }
 ---
-# A flood on the admin port makes probes fail, and pods restart. The kubelet is always let in.
+# A flood on the admin port would fail the probes and restart pods. The kubelet is always allowed.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -38,8 +39,8 @@ spec:
             matchLabels: { app.kubernetes.io/name: folkmoot }
     - ports: [{ port: 7420 }]
       from:
-        - namespaceSelector:
-            matchLabels: { kubernetes.io/metadata.name: monitoring } # where Prometheus runs
+        - namespaceSelector: # where Prometheus runs
+            matchLabels: { kubernetes.io/metadata.name: "monitoring" }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -55,26 +56,27 @@ kind: StatefulSet
 metadata:
   name: folkmoot
 spec:
-  replicas: 3 # before you lower it: folkmoot member remove
+  replicas: 3 # before lowering it, run `folkmoot member remove`
   serviceName: folkmoot-members
-  podManagementPolicy: Parallel # the first pod does not get ready alone
-  minReadySeconds: 30 # DNS caches forget a pod's old address before the next pod is updated
+  podManagementPolicy: Parallel # the first pod cannot become ready alone
   selector:
     matchLabels: { app.kubernetes.io/name: folkmoot }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: folkmoot }
+      labels:
+        app.kubernetes.io/name: folkmoot
     spec:
-      terminationGracePeriodSeconds: 30 # on SIGTERM a leader hands over, for 5 s at most
+      terminationGracePeriodSeconds: 30 # a leader transfers leadership within 5 s of SIGTERM
       enableServiceLinks: false # FOLKMOOT_* variables are settings
       automountServiceAccountToken: false
       securityContext:
+        fsGroup: 7400
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 7400
         runAsNonRoot: true
         runAsUser: 7400
-        runAsGroup: 7400
-        fsGroup: 7400
-        fsGroupChangePolicy: OnRootMismatch # else each start opens the data to the group
-        seccompProfile: { type: RuntimeDefault }
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -89,7 +91,6 @@ spec:
             matchLabels: { app.kubernetes.io/name: folkmoot }
       containers:
         - name: folkmoot
-          image: folkmoot
           command:
             - /bin/sh
             - -euc
@@ -97,19 +98,38 @@ spec:
               domain=folkmoot-members.$NAMESPACE.svc
               at() { echo "folkmoot-$1.$domain:7410,folkmoot-$1.$domain:7400"; }
               n=${POD##*-}
+              set -- --log-level info "$@"
               if [ "$n" -ge 3 ] || [ "${BEGUN:-}" = true ]; then
-                exec folkmoot server --address "$(at "$n")" --join folkmoot:7400
+                exec folkmoot server --address "$(at "$n")" --join folkmoot:7400 "$@"
               fi
               exec folkmoot server --node-id "$((n + 1))" \
-                --member "1=$(at 0)" --member "2=$(at 1)" --member "3=$(at 2)"
+                --member "1=$(at 0)" --member "2=$(at 1)" --member "3=$(at 2)" "$@"
+            - folkmoot # $0 of the script
+          image: folkmoot
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
+            readOnlyRootFilesystem: true
+          resources:
+            limits:
+              memory: 1Gi
+            requests:
+              cpu: 500m
+              memory: 1Gi
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - name: BEGUN # from then on a pod with an empty volume joins, and begins no cluster
+            - name: BEGUN # once set, a pod with an empty volume joins and never creates a cluster
               valueFrom: { configMapKeyRef: { name: folkmoot, key: begun, optional: true } }
             - { name: FOLKMOOT_TLS_DIRECTORY, value: /etc/folkmoot/tls }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/folkmoot }
+            - { name: tls, mountPath: /etc/folkmoot/tls, readOnly: true }
           ports:
             - { name: client, containerPort: 7400 }
             - { name: peer, containerPort: 7410 }
@@ -119,28 +139,20 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 150
-          livenessProbe: # needs no leader: a restart would bring none
+          livenessProbe: # passes without a leader, because a restart would not help
             httpGet: { scheme: HTTPS, port: admin, path: /health/live }
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet: { scheme: HTTPS, port: admin, path: /health/ready }
+            # Lets DNS caches expire before the next pod stops. minReadySeconds would not delay
+            # evictions, and older controllers ignore it with the Parallel policy.
+            initialDelaySeconds: 30
             periodSeconds: 3
             timeoutSeconds: 2
-          resources: # no limit on the processor: throttling causes elections
-            requests: { cpu: 500m, memory: 1Gi }
-            limits: { memory: 1Gi }
-          terminationMessagePolicy: FallbackToLogsOnError
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/folkmoot }
-            - { name: tls, mountPath: /etc/folkmoot/tls, readOnly: true }
       volumes:
         - name: tls
-          secret: { secretName: folkmoot-tls, defaultMode: 288 } # 0440: root's, read by fsGroup
+          secret: { secretName: "folkmoot-tls", defaultMode: 288 } # 0440, readable through fsGroup
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -113,3 +113,16 @@ class Host:
         assert holder.poll() is None, "the lock was lost"
         holder.communicate()
         assert holder.returncode == 0
+
+
+def start(*hosts: Host) -> None:
+    hosts[0].network.publish()
+    for host in hosts:
+        host.start()
+    for host in hosts:
+        until(host.passes)
+
+
+def voters(admin: Host) -> dict[str, int]:
+    rows = [one for one in admin.ask("member ls") or [] if one["part"] == "voter"]
+    return {one["client_address"].partition(":")[0]: one["node_id"] for one in rows}

@@ -5,10 +5,6 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack
-from pathlib import Path
 
 import attrs
 import pytest
@@ -17,43 +13,16 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Role
 from tests.e2e.deploy import files
-from tests.e2e.deploy.hosts import ISOLATED, Host, Network, until
+from tests.e2e.deploy.hosts import Host, Network, start, until, voters
 
 pytestmark = pytest.mark.e2e
 BEGUN = {"begun": "true"}
-
-
-@pytest.fixture
-def network(tmp_path: Path) -> Iterator[Network]:
-    if not (shutil.which("curl") and shutil.which("unshare")):
-        pytest.skip("needs curl and unshare")
-    if subprocess.run([*ISOLATED, "true"]).returncode:
-        pytest.skip("needs user namespaces")
-    certificates.make_authority(tmp_path / "certs", "default")
-    with ExitStack() as exits:
-        found = Network(tmp_path, exits)
-        yield found
-    for host in found.hosts:
-        print(f"--- {host.name}\n{host.log}")
 
 
 def certify(host: Host, role: Role, name: str, folder: str = "tls") -> Host:
     issued, _ = certificates.issue(host.network.folder / "certs", role, name)
     shutil.copytree(issued, host.root / "etc/folkmoot" / folder)
     return host
-
-
-def start(*hosts: Host) -> None:
-    hosts[0].network.publish()
-    for host in hosts:
-        host.start()
-    for host in hosts:
-        until(host.passes)
-
-
-def voters(admin: Host) -> dict[str, int]:
-    rows = [one for one in admin.ask("member ls") or [] if one["part"] == "voter"]
-    return {one["client_address"].partition(":")[0]: one["node_id"] for one in rows}
 
 
 def roll(servers: list[Host], admin: Host, *, moves: bool) -> None:

@@ -1,0 +1,9 @@
+apiVersion: v2
+name: folkmoot
+description: Distributed locks, elections, maps and queues, replicated with Raft
+type: application
+kubeVersion: ">=1.29.0-0"
+keywords: [coordination, locks, raft]
+# `python -m tests.e2e.deploy.chart` copies these from the package.
+version: 0.4.0-dev0
+appVersion: "0.4.0.dev0"

@@ -1,0 +1,51 @@
+{{- $name := include "folkmoot.name" . }}
+{{- $values := .Values.tls.certManager }}
+{{- if $values.enabled }}
+{{- $cluster := $values.clusterName | default (print $name "." .Release.Namespace) }}
+{{- if gt (len $cluster) 100 }}
+{{- fail (printf "the cluster name %s exceeds 100 characters: set tls.certManager.clusterName" $cluster) }}
+{{- end }}
+{{- if not $values.issuerRef }}
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata: {{- include "folkmoot.metadata" (list . "-self-signed") | nindent 2 }}
+spec:
+  selfSigned: {}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{- include "folkmoot.metadata" (list . "-ca") | nindent 2 }}
+spec:
+  isCA: true
+  commonName: {{ $name }} CA
+  secretName: {{ $name }}-ca
+  duration: 87600h
+  # With a new key, renewed and unrenewed certificates would not trust each other.
+  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Never }
+  issuerRef: { name: {{ $name }}-self-signed }
+---
+apiVersion: cert-manager.io/v1
+kind: Issuer
+metadata: {{- include "folkmoot.metadata" (list . "-ca") | nindent 2 }}
+spec:
+  ca: { secretName: {{ $name }}-ca }
+{{- end }}
+{{- range $identity, $secret := include "folkmoot.secrets" . | fromYaml }}
+---
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{- include "folkmoot.metadata" (list $ (print "-" $identity | replace "/" "-")) | nindent 2 }}
+spec:
+  commonName: {{ base $identity | quote }}
+  uris: ["folkmoot://{{ $cluster }}/{{ $identity }}"]
+  {{- if hasPrefix "node/" $identity }}
+  dnsNames: [folkmoot.internal, localhost] # for Prometheus and `kubectl port-forward`
+  {{- end }}
+  usages: [digital signature, server auth, client auth]
+  secretName: {{ quote $secret }}
+  duration: {{ $values.duration }}
+  renewBefore: {{ $values.renewBefore }}
+  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
+  issuerRef: {{- $values.issuerRef | default (dict "name" (print $name "-ca")) | toYaml | nindent 4 }}
+{{- end }}
+{{- end }}
