@@ -112,7 +112,7 @@ docs: $(SITE) ## build the documentation as a website, in site/
 notes: $(STAMP) ## show what the next release will say (see changes/README.md)
 	@$(BIN)/towncrier build --draft --version next
 
-dist-check: $(STAMP) ## build wheel and sdist, and try each on each Python; PYTHONS="path ..." adds some
+dist-check: $(STAMP) ## try the wheel, the sdist and a git URL on each Python; PYTHONS="path ..." adds some
 	$(BIN)/python -m tests.dist
 
 setup: $(STAMP) ## make or refresh the virtual environment

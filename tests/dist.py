@@ -1,22 +1,27 @@
-"""`python -m tests.dist`: build wheel and sdist, and use each as a newcomer would.
+"""`python -m tests.dist [3.X ...]`: install the wheel, the sdist and a git URL, and use each.
 
 Each is installed into an empty environment of each Python, and run outside the source tree. The
-Pythons are those of the classifiers, as `python3.X` on PATH, and those that the variable PYTHONS
-names. It needs a package index, for the dependencies. What was built stays in dist/.
+Pythons are the given versions or those of the classifiers, as `python3.X` on PATH, and those that
+the variable PYTHONS names. The git URL installs the last commit, without uncommitted changes.
+It needs a package index, for the dependencies. What was built stays in dist/.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
+import time
 import tomllib
+import urllib.error
 import urllib.request
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.version import __version__
@@ -29,6 +34,7 @@ ENVIRONMENT = {
     if not name.startswith(("PYTHON", "FOLKMOOT_", "PYTEST_"))
 }
 """Nothing may lead to the source tree, or to somebody's cluster."""
+DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 DURABLE = """
 import folkmoot.sync
 with folkmoot.sync.open("./data") as cluster:
@@ -60,10 +66,26 @@ def expect(found: object, wanted: object) -> None:
         raise Failed(f"{found!r}, not {wanted!r}")
 
 
+def request(method: str, url: str) -> Any:
+    with DIRECT.open(urllib.request.Request(url, method=method), timeout=30) as response:
+        return json.loads(response.read() or "null")
+
+
+def wait_ready(process: subprocess.Popen[bytes], url: str) -> None:
+    deadline = time.monotonic() + 60
+    while process.poll() is None and time.monotonic() < deadline:
+        try:
+            DIRECT.open(url, timeout=30).close()
+            return
+        except urllib.error.URLError:
+            time.sleep(0.1)
+    raise Failed(f"{url} did not become ready")
+
+
 class Installation:
     """An empty environment in `place`, and the steps that a user takes in it."""
 
-    def __init__(self, python: str, package: Path, place: Path) -> None:
+    def __init__(self, python: str, package: str, place: Path) -> None:
         self._base, self._package, self._place = python, package, place
         self._python, self._program = place / "env/bin/python", place / "env/bin/folkmoot"
         self._installer = place / "installer/bin/python"
@@ -78,7 +100,7 @@ class Installation:
         """The pip is the one that comes with this Python: an older one may not run on it."""
         self._run(self._base, "-m", "venv", "installer")
         self._run(self._base, "-m", "venv", "--without-pip", "env")
-        self._pip(self._package)
+        self._pip(f"folkmoot @ {self._package}")
 
     def files(self) -> None:
         """All of the package is there, also what is no Python: page.html, py.typed."""
@@ -105,12 +127,31 @@ class Installation:
                 where = f"--url=folkmoot://{client}", "--timeout=60"
                 self._run(self._program, "set", "flags", "beta", "on", *where)
                 expect(self._run(self._program, "get", "flags", "beta", *where), "on")
-                direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-                with direct.open(f"http://{admin}/", timeout=30) as page:
+                with DIRECT.open(f"http://{admin}/", timeout=30) as page:
                     expect(page.headers.get_content_type(), "text/html")
             finally:
                 server.terminate()
         expect(server.returncode, 0)
+
+    def gateway(self) -> None:
+        """Use the lock and the counter of the README's example over HTTP."""
+        self._pip(f"folkmoot[gateway] @ {self._package}")
+        address, where = f"127.0.0.1:{free_ports(1)[0]}", "--url=shared://./data"
+        command = [str(self._program), "gateway", where, f"--listen={address}"]
+        api = f"http://{address}/v1"
+        with subprocess.Popen(
+            command, cwd=self._place, env=ENVIRONMENT, stdout=subprocess.DEVNULL
+        ) as gateway:
+            try:
+                wait_ready(gateway, f"http://{address}/readyz")
+                grant = request("POST", f"{api}/locks/nightly/acquire?wait=60&ttl=10")
+                request("POST", f"{api}/counters/runs/add?fence={grant['fence']}")
+                request("DELETE", f"{api}/grants/{grant['id']}")
+                expect(self._run(self._program, "counter", "runs", where), "2")
+                expect("paths" in request("GET", f"http://{address}/openapi.json"), True)
+            finally:
+                gateway.terminate()
+        expect(gateway.returncode, 0)
 
     def plugin(self) -> None:
         """Last, so that the other steps have nothing but the declared dependencies."""
@@ -125,6 +166,7 @@ STEPS: dict[str, Callable[[Installation], None]] = {
     "README's example": Installation.readme,
     "durable node, twice": Installation.durable,
     "server, command line, page": Installation.server,
+    "gateway": Installation.gateway,
     "pytest plugin": Installation.plugin,
 }
 
@@ -134,11 +176,11 @@ def supported() -> list[str]:
     return re.findall(r"Python :: (3\.\d+)", "\n".join(project["classifiers"]))
 
 
-def pythons() -> dict[str, str]:
+def pythons(versions: list[str]) -> dict[str, str]:
     """Return an interpreter for each version that is found, such as 3.12.1."""
     found = {}
     named = os.environ.get("PYTHONS", "").split()
-    for name in [*(f"python{version}" for version in supported()), *named]:
+    for name in [*(f"python{version}" for version in versions), *named]:
         try:
             asked = "import platform, sys; print(platform.python_version(), sys.executable)"
             version, path = run(name, "-c", asked, cwd=ROOT).split(maxsplit=1)
@@ -150,18 +192,20 @@ def pythons() -> dict[str, str]:
     return found
 
 
-def build() -> list[Path]:
-    """The wheel is made of the sdist, so that it lacks what that one lacks."""
+def build() -> dict[str, str]:
+    """Return the URLs to install. The wheel is built from the sdist, to expose missing files."""
     shutil.rmtree(DIST, ignore_errors=True)
     with tempfile.TemporaryDirectory() as tools:
         run(sys.executable, "-m", "venv", "--without-pip", tools, cwd=ROOT)
         python = f"{tools}/bin/python"
         run(sys.executable, "-m", "pip", "--python", python, "install", "build", "pip", cwd=ROOT)
         run(python, "-m", "build", "--outdir", DIST, ROOT, cwd=Path(tools))
-    return [*DIST.glob("*.whl"), *DIST.glob("*.tar.gz")]
+    [wheel], [sdist] = DIST.glob("*.whl"), DIST.glob("*.tar.gz")
+    git = f"git+{ROOT.as_uri()}@{run('git', 'rev-parse', 'HEAD', cwd=ROOT)}"
+    return {"wheel": wheel.as_uri(), "sdist": sdist.as_uri(), "git URL": git}
 
 
-def check(python: str, package: Path) -> list[str]:
+def check(python: str, package: str) -> list[str]:
     """Return what each step has come to."""
     results = []
     with tempfile.TemporaryDirectory() as place:
@@ -170,7 +214,7 @@ def check(python: str, package: Path) -> list[str]:
             try:
                 step(installation)
             except (Failed, OSError, subprocess.TimeoutExpired) as error:
-                print(f"{python}, {package.name}, {name}: {error}", file=sys.stderr)
+                print(f"{python}, {package}, {name}: {error}", file=sys.stderr)
                 results.append("FAILED")
                 break
             results.append("ok")
@@ -178,16 +222,16 @@ def check(python: str, package: Path) -> list[str]:
 
 
 def main() -> int:
-    found, packages = pythons(), build()
+    versions = sys.argv[1:] or supported()
+    found, packages = pythons(versions), build()
     print(f"| Python | package | {' | '.join(STEPS)} |\n{'|---' * (len(STEPS) + 2)}|")
     has_failed = False
     for version, python in sorted(found.items()):
-        for package in packages:
+        for kind, package in packages.items():
             results = check(python, package)
             has_failed |= "FAILED" in results
-            kind = "wheel" if package.suffix == ".whl" else "sdist"
             print(f"| {version} | {kind} | {' | '.join(results)} |", flush=True)
-    for version in supported():
+    for version in versions:
         if not any(one.startswith(f"{version}.") for one in found):
             print(f"| {version} | NOT FOUND: name it in PYTHONS {'| ' * len(STEPS)}|")
             has_failed = True
