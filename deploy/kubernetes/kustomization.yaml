@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/kubernetes: see docs/deploy.md.
+# kubectl apply -k deploy/kubernetes: see docs/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources: [servers.yaml, admin.yaml]

@@ -55,7 +55,7 @@ spec:
             - |
               trap exit TERM
               while :; do
-                curl -sS -w '\n' -H "Authorization: Bearer $TOKEN" --json '{}' \
+                curl -sS -w '\n' -H "Authorization: Bearer $TOKEN" -X POST \
                   http://127.0.0.1:7480/v1/counters/visits/add
                 sleep 1
               done

@@ -19,6 +19,7 @@ from tests.e2e.deploy.files import DEPLOY, NAMESPACE, objects
 CHART = DEPLOY / "helm/folkmoot"
 PRODUCTION = DEPLOY / "helm/examples/production.yaml"
 SIDECAR = DEPLOY / "helm/examples/gateway-sidecar.yaml"
+RESCUE = DEPLOY / "helm/examples/rescue.yaml"
 HEADER = "# Generated from deploy/{} by `python -m tests.e2e.deploy.chart`.\n"
 RESERVED = re.compile(
     r"node_id|members|data_dir|storage\.keyring|.*(_address|listen)|(join|tls|client)\..*"

@@ -41,7 +41,7 @@ CUSTOM_KINDS = {"Certificate", "Issuer", "ServiceMonitor", "PrometheusRule"}
 
 
 def all_objects():
-    yield from files.objects(chart.SIDECAR.read_text()).values()
+    yield from files.objects(chart.SIDECAR.read_text(), chart.RESCUE.read_text()).values()
     for options in PROFILES.values():
         yield from render(*options).values()
 
@@ -144,6 +144,12 @@ def test_unusual_release_names_give_valid_and_distinct_object_names():
     for kind, name in seen:
         assert re.fullmatch("[a-z][-a-z0-9]*[a-z0-9]", name)
         assert len(name) <= (52 if kind in WORKLOADS else 63)
+
+
+def test_backups_survive_uninstalling_and_deleting_the_data_claims_by_label():
+    claim = render(PRODUCTION)["PersistentVolumeClaim", "folkmoot-backup"]["metadata"]
+    assert claim["annotations"] == {"helm.sh/resource-policy": "keep"}
+    assert not servers()["selector"]["matchLabels"].items() <= claim["labels"].items()
 
 
 def test_selectors_match_the_intended_objects():

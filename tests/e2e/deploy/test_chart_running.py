@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from folkmoot.settings import certificates
-from tests.e2e.deploy import cert_manager, chart
+from tests.e2e.deploy import cert_manager, chart, files
 from tests.e2e.deploy.hosts import start, until, voters
 from tests.e2e.deploy.release import Release, project, run
 
@@ -125,6 +125,26 @@ def test_encrypted_backup_restores_into_one_server_that_grows_to_three(network):
     assert fm(admin, "get flags beta") == "on"
     start(first)
     fm(admin, "keyring status /var/lib/folkmoot/disk")
+
+
+def test_the_sidecar_serves_the_application_with_its_token(network):
+    release = Release(network, "folkmoot", "--set=replicas=1,tls.certManager.enabled=true")
+    cert_manager.issue_all(release.manifests, release.data)
+    admin = release.install()
+    release.data["app-folkmoot"] = {
+        "token": fm(admin, "token issue app"),
+        "ca.crt": output(admin, "cat", "/etc/folkmoot/tls/ca.crt"),
+    }
+    (deployment,) = files.objects(chart.SIDECAR.read_text()).values()
+    gateway = release.pod(deployment, "gateway", "initContainers")
+    app = release.pod(deployment, "app")
+    app.address = gateway.address  # containers of one pod
+    start(gateway)
+    assert all(map(gateway.passes, ("startup", "liveness")))
+    app.start()
+    until(lambda: int(fm(admin, "counter visits")))
+    app.stop()
+    gateway.stop()
 
 
 def test_without_tls_the_hook_waits_and_a_single_server_restarts_with_new_settings(network):

@@ -8,13 +8,13 @@
 {{- .Values.fullnameOverride | default $name -}}
 {{- end }}
 
-{{/* Takes (list $ SUFFIX). Ends inside `labels`, so that the caller can add more. */}}
+{{/* Takes (list $ SUFFIX). */}}
 {{- define "folkmoot.metadata" -}}
 {{- $root := first . -}}
 name: {{ include "folkmoot.name" $root }}{{ last . }}
 namespace: {{ quote $root.Release.Namespace }}
 labels:
-  app.kubernetes.io/name: {{ include "folkmoot.name" $root }}
+  app.kubernetes.io/name: {{ print (include "folkmoot.name" $root) (last .) | trunc 63 | trimAll "-" }}
   app.kubernetes.io/instance: {{ quote $root.Release.Name }}
   app.kubernetes.io/managed-by: {{ $root.Release.Service }}
   helm.sh/chart: {{ $root.Chart.Name }}-{{ $root.Chart.Version | replace "+" "_" }}

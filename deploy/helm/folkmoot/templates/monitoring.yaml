@@ -7,8 +7,7 @@ metadata: {{- mergeOverwrite (deepCopy $metadata) (pick .Values.serviceMonitor "
 spec:
   selector:
     matchLabels:
-      app.kubernetes.io/name: {{ include "folkmoot.name" . }}
-      app.kubernetes.io/component: members
+      app.kubernetes.io/name: {{ include "folkmoot.name" . }}-members
   endpoints:
     - port: admin
       path: /metrics

@@ -12,7 +12,6 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: {{- include "folkmoot.metadata" (list . "-members") | nindent 2 }}
-    app.kubernetes.io/component: members
 spec:
   clusterIP: None
   publishNotReadyAddresses: true # pods must find each other to become ready
