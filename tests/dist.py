@@ -201,7 +201,8 @@ def build() -> dict[str, str]:
         run(sys.executable, "-m", "pip", "--python", python, "install", "build", "pip", cwd=ROOT)
         run(python, "-m", "build", "--outdir", DIST, ROOT, cwd=Path(tools))
     [wheel], [sdist] = DIST.glob("*.whl"), DIST.glob("*.tar.gz")
-    git = f"git+{ROOT.as_uri()}@{run('git', 'rev-parse', 'HEAD', cwd=ROOT)}"
+    repository = ROOT.as_uri().replace("file://", "file://localhost", 1)  # pip 23 requires a host
+    git = f"git+{repository}@{run('git', 'rev-parse', 'HEAD', cwd=ROOT)}"
     return {"wheel": wheel.as_uri(), "sdist": sdist.as_uri(), "git URL": git}
 
 
