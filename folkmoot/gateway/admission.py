@@ -8,8 +8,9 @@ import time
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import folkmoot
-from folkmoot.gateway.call import SCOPE_KEY, Call
+from folkmoot.gateway.call import Call
 from folkmoot.gateway.connection import DISCONNECTED
+from folkmoot.gateway.dispatch import Dispatcher
 from folkmoot.gateway.problems import Problem, invalid, problem_of
 from folkmoot.gateway.state import Gateway
 
@@ -18,17 +19,17 @@ _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
 
 
 class Admission:
-    """ASGI middleware that gives each request under /v1 a `Call`."""
+    """ASGI middleware that dispatches requests under /v1, and passes others to `app`."""
 
-    def __init__(self, app: ASGIApp, gateway: Gateway) -> None:
+    def __init__(self, app: ASGIApp, dispatcher: Dispatcher, gateway: Gateway) -> None:
+        self._dispatcher = dispatcher
         self._app = app
         self._gateway = gateway
         self._hosts = frozenset({"localhost", *map(str.lower, gateway.settings.allowed_hosts)})
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Refuse the request, or pass it on."""
-        # Routing on the encoded path keeps %2F inside a name. `binding` decodes it.
-        path = scope["path"] = scope["raw_path"].decode()
+        path = scope["path"]
         headers = dict(scope["headers"])
         try:
             if path not in _PROBES:
@@ -51,7 +52,8 @@ class Admission:
         client.used_at = now
         try:
             await self._read_body(call, receive)
-            await self._app({**scope, SCOPE_KEY: call}, receive, send)
+            response = await self._dispatcher.respond(call, scope)
+            await response(scope, receive, send)
         finally:
             client.requests -= 1
             client.body_bytes.give(len(call.body))

@@ -6,11 +6,11 @@ from fastapi import FastAPI, Request, Response
 from fastapi.middleware.cors import CORSMiddleware
 from pydantic import TypeAdapter
 from starlette.exceptions import HTTPException
-from starlette.routing import Route
 from starlette.types import ASGIApp
 
 import folkmoot
 from folkmoot.gateway.admission import Admission
+from folkmoot.gateway.dispatch import Dispatcher
 from folkmoot.gateway.problems import MEDIA_TYPE, Problem, draining, problem_of
 from folkmoot.gateway.routes import (
     counters,
@@ -41,6 +41,8 @@ _ROUTERS = (
     registries.router,
     transactions.router,
 )
+_ROUTES = tuple(route for router in _ROUTERS for route in router.routes)
+_DISPATCHER = Dispatcher(_ROUTES)
 
 
 class _Api(FastAPI):
@@ -74,10 +76,8 @@ def create_app(gateway: Gateway) -> ASGIApp:
         docs_url=None,  # both pages load scripts from a CDN
         redoc_url=None,
         redirect_slashes=False,
-        routes=[route for router in _ROUTERS for route in router.routes],
-        exception_handlers=dict.fromkeys(
-            (Problem, folkmoot.FolkmootError, HTTPException, Exception), _report
-        ),
+        routes=list(_ROUTES),
+        exception_handlers=dict.fromkeys((Problem, HTTPException, Exception), _report),
     )
 
     @api.get("/healthz", tags=["probes"], operation_id="check_health")
@@ -96,7 +96,7 @@ def create_app(gateway: Gateway) -> ASGIApp:
             raise Problem(503, "unavailable", "the gateway is not connected: check the cluster")
         return {"status": "ok"}
 
-    app = Admission(api, gateway)
+    app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:
         exposed = ["ETag", "Retry-After"]
         return CORSMiddleware(app, origins, ["*"], ["*"], expose_headers=exposed)
@@ -104,9 +104,4 @@ def create_app(gateway: Gateway) -> ASGIApp:
 
 
 async def _report(request: Request, error: Exception) -> Response:
-    problem = problem_of(error)
-    if problem.status == 405:  # the router names only the first route's method
-        path = request.scope["path"]
-        routes: list[Route] = [one for one in request.app.routes if one.path_regex.match(path)]
-        problem.headers["Allow"] = ", ".join(name for one in routes for name in one.methods or ())
-    return problem.response()
+    return problem_of(error).response()

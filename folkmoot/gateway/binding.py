@@ -6,20 +6,18 @@ FastAPI derives the OpenAPI document from the same signatures.
 """
 
 import inspect
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from typing import Annotated, Any, NotRequired, get_args
 from urllib.parse import parse_qsl, unquote
 
-from fastapi import APIRouter, Depends, Request, Response, params
-from fastapi.routing import APIRoute
+from fastapi import APIRouter, Depends, params
 from fastapi.security import HTTPBearer
 from pydantic import TypeAdapter, ValidationError
-from starlette.types import Scope
 from typing_extensions import TypedDict
 
-from folkmoot.gateway.call import SCOPE_KEY, Call
+from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import invalid
-from folkmoot.gateway.values import dumps, loads
+from folkmoot.gateway.values import loads
 
 Caller = Annotated[Call, Depends(HTTPBearer(description="Required if the cluster uses TLS."))]
 """The first parameter of every handler. The dependency only documents the token."""
@@ -49,10 +47,10 @@ class Parameters:
         shape = TypedDict("shape", fields)  # type: ignore[misc]
         self._validate: Callable[[object], Any] = TypeAdapter(shape).validator.validate_python
 
-    def bind(self, call: Call, scope: Scope) -> Any:
+    def bind(self, call: Call, segments: dict[str, str], query: bytes) -> Any:
         """Return the validated keyword arguments, or raise a Problem."""
         try:
-            given = self._from_url(scope)
+            given = self._from_url(segments, query)
         except UnicodeDecodeError:
             raise invalid("the URL is not percent-encoded UTF-8") from None
         for header, name in self._headers.items():
@@ -72,12 +70,12 @@ class Parameters:
             place = ".".join(map(str, first["loc"]))
             raise invalid(f"{place:.200}: {first['msg']:.400}") from None
 
-    def _from_url(self, scope: Scope) -> dict[str, object]:
+    def _from_url(self, segments: dict[str, str], query: bytes) -> dict[str, object]:
         given: dict[str, object] = {
             name: _DOT_SEGMENTS.get(text) or unquote(text, errors="strict")
-            for name, text in scope["path_params"].items()
+            for name, text in segments.items()
         }
-        if query := scope["query_string"]:
+        if query:
             for name, text in parse_qsl(query.decode(), keep_blank_values=True, errors="strict"):
                 if name not in self._query:
                     known = ", ".join(self._query) or "none"
@@ -88,33 +86,10 @@ class Parameters:
         return given
 
 
-class StrictRoute(APIRoute):
-    """A route whose handler returns a JSON document, a `Response`, or None for status 204."""
-
-    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """Replace FastAPI's parsing and serialization."""
-        handler, parameters = self.endpoint, Parameters(self.endpoint)
-
-        async def handle(request: Request) -> Response:
-            call = request.scope[SCOPE_KEY]
-            result = await handler(call, **parameters.bind(call, request.scope))
-            if result is None:
-                return Response(status_code=204)
-            if not isinstance(result, Response):
-                result = Response(dumps(result), media_type="application/json")
-            result.raw_headers.append((b"cache-control", b"no-store"))
-            if call.etag:
-                result.raw_headers.append((b"etag", call.etag.encode()))
-            return result
-
-        return handle
-
-
 def router_for(collection: str) -> APIRouter:
     """Return a router for the paths under /v1/COLLECTION."""
     return APIRouter(
         prefix=f"/v1/{collection}",
         tags=[collection],
-        route_class=StrictRoute,
         generate_unique_id_function=lambda route: route.name,
     )

@@ -16,8 +16,6 @@ from folkmoot.gateway.state import Gateway
 
 G = TypeVar("G", bound=folkmoot.Grant)
 
-SCOPE_KEY = "folkmoot.call"
-
 
 @attrs.define
 class Call:

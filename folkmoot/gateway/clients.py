@@ -142,6 +142,8 @@ class ClientPool:
             await cluster.close()
             if isinstance(error, folkmoot.PermissionDenied):
                 raise unauthorized(_REJECTED) from None
+            if self._closed.is_set():
+                raise draining() from None
             raise
         self._token_prefix = token[: token.index(":") + 1]
         self._clients[token] = Client(cluster, [quota.share() for quota in self._quotas])

@@ -66,10 +66,8 @@ def problem_of(error: Exception) -> Problem:
     match error:
         case Problem():
             return error
-        case HTTPException(status_code=status):
-            code = "method_not_allowed" if status == 405 else "unknown_route"
-            detail = "no such operation: see /openapi.json, and write a slash in a name as %2F"
-            return Problem(status, code, detail, headers=error.headers)
+        case HTTPException():
+            return no_route((error.headers or {}).get("Allow", ""))
         case folkmoot.GrantLost() | folkmoot.NotHeld():
             return grant_lost(str(error))
         case folkmoot.DecodeError():  # only reads return stored values
@@ -79,6 +77,15 @@ def problem_of(error: Exception) -> Problem:
             applied: Applied = "unknown" if error.applied == "maybe" else error.applied
             return Problem(status, error.code, str(error), applied=applied)
     return Problem(500, "internal", "the gateway failed: see its log", applied="unknown")
+
+
+def no_route(allowed: str) -> Problem:
+    """Return the problem for an unknown operation, given the methods that its path supports."""
+    if allowed:
+        detail = f"no such operation: this path supports {allowed}"
+        return Problem(405, "method_not_allowed", detail, headers={"Allow": allowed})
+    detail = "no such operation: see /openapi.json, and write a slash in a name as %2F"
+    return Problem(404, "unknown_route", detail)
 
 
 def invalid(detail: str) -> Problem:

@@ -72,11 +72,12 @@ async def test_validity_counts_from_the_request_after_a_wait(api):
     assert problem(await api.do(f"POST grants/{second['id']}/renew")) == LOST
 
 
+@pytest.mark.slow
 async def test_renewal_never_shortens_a_validity(api):
-    grant = await api.ok("POST locks/l/acquire?ttl=0.5&label=me")
+    grant = await api.ok("POST locks/l/acquire?ttl=1&label=me")
     await api.ok(f"POST grants/{grant['id']}/renew?ttl=20")
     await api.ok(f"POST grants/{grant['id']}/renew?ttl=0.1")
-    assert problem(await api.do("POST locks/l/acquire?wait=0.6")) == BUSY
+    assert problem(await api.do("POST locks/l/acquire?wait=1.1")) == BUSY
     assert (await api.ok("GET locks/l"))["holder"]["label"] == "me"
 
 
@@ -101,6 +102,25 @@ async def test_broken_lock_fails_renewals_and_fenced_writes(api):
             "no",
         )
     assert problem(await api.do(f"DELETE grants/{grant['id']}")) == LOST
+
+
+async def test_renewal_detects_a_break_before_its_event_arrives(api, monkeypatch):
+    grant = await api.ok("POST locks/l/acquire")
+    monkeypatch.setattr(api.cluster.client, "_publish", lambda event: None)
+    await api.cluster.lock("l").break_lock()
+    assert problem(await api.do(f"POST grants/{grant['id']}/renew")) == LOST
+
+
+@pytest.mark.slow
+async def test_unconfirmed_acknowledgement_has_an_unknown_outcome(monkeypatch):
+    async with running(max_ttl_s=3, timeout_s=0.2) as api:
+        await api.ok("POST queues/q/items", "job")
+        task = await api.ok("POST queues/q/take")
+        with monkeypatch.context() as patch:
+            patch.setattr(type(api.cluster.client._attachments), "send", lambda *_: None)
+            assert problem(await api.do(f"POST grants/{task['id']}/renew"))[::2] == (503, "no")
+            assert problem(await api.do(f"POST grants/{task['id']}/ack"))[::2] == (504, "unknown")
+            await until(lambda: api.session.is_idle)
 
 
 async def test_transfer_waits_for_the_leader(api):

@@ -66,6 +66,13 @@ async def test_filters_and_deletion(api):
             assert (await read())[1]["code"] == "resource_deleted"
 
 
+async def test_large_write_arrives_whole(api):
+    async with api.events("maps/m/events") as read:
+        await read()
+        await api.cluster.map("m").set_many({str(n): n for n in range(3000)})
+        assert [(await read())[1]["value"] for _ in range(3000)] == list(range(3000))
+
+
 async def test_topic_resumes_on_another_gateway(node):
     path = "topics/t/events"
     async with running(node.client_address) as first, running(node.client_address) as second:

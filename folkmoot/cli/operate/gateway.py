@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import warnings
 from importlib.util import find_spec
@@ -19,6 +20,8 @@ if TYPE_CHECKING:
 
 DEFAULT_PORT = 7480
 DEFAULT_MAX_TTL_S = 30.0
+_YOUNG_OBJECTS = 20_000
+"""With the default threshold, the collector keeps scanning the objects of requests in flight."""
 
 
 @click.command(cls=CliCommand)
@@ -117,6 +120,8 @@ async def _serve(options: Options, settings: Settings) -> None:
     # The receiver outlives the drain, so further signals cannot cut it short.
     with anyio.open_signal_receiver(*heeded((*TO_END, signal.SIGHUP))) as signals:
         async with serve(settings) as running:
+            gc.freeze()
+            gc.set_threshold(_YOUNG_OBJECTS)
             if options.out.as_json:
                 options.out.event({"event": "ready", "gateway": running.address}, ())
             else:

@@ -93,7 +93,7 @@ async def get_key(
     call: Caller, name: Name, key: Key, codec: Codec = None, if_none_match: IfChanged = None
 ) -> Entry | Response:
     """Read a key."""
-    entry = await call.cluster.map(name, codec=codec).entry(key)
+    entry = await call.client.keep_open(call.cluster.map(name, codec=codec)).entry(key)
     if entry is None:
         raise Problem(404, "not_found", f"map {name!r} has no key {key!r}")
     return _entry(call, entry, if_none_match)

@@ -1,0 +1,61 @@
+"""Calls the handler of a request under /v1.
+
+FastAPI declares and documents these routes, but its middleware is bypassed. It costs about as
+much as the rest of a write, and its tracing would record grant IDs.
+"""
+
+import logging
+from collections.abc import Iterable
+
+from starlette.responses import Response
+from starlette.routing import BaseRoute, Route
+from starlette.types import Scope
+
+import folkmoot
+from folkmoot.gateway.binding import Parameters
+from folkmoot.gateway.call import Call
+from folkmoot.gateway.problems import Problem, no_route, problem_of
+from folkmoot.gateway.values import dumps
+
+logger = logging.getLogger("folkmoot.gateway")
+
+
+class Dispatcher:
+    """A handler returns a JSON document, a `Response`, or None for status 204."""
+
+    def __init__(self, routes: Iterable[BaseRoute]) -> None:
+        self._routes = [(one, Parameters(one.endpoint)) for one in routes if isinstance(one, Route)]
+
+    async def respond(self, call: Call, scope: Scope) -> Response:
+        """Return the response. Raises Problem or FolkmootError."""
+        # Matching the encoded path keeps %2F inside a name.
+        route, parameters, segments = self._find(scope["method"], scope["raw_path"].decode())
+        try:
+            arguments = parameters.bind(call, segments, scope["query_string"])
+            response = _response_of(await route.endpoint(call, **arguments))
+        except (Problem, folkmoot.FolkmootError):
+            raise
+        except Exception as error:
+            logger.exception("%s failed", route.name)
+            raise problem_of(error) from None
+        response.raw_headers.append((b"cache-control", b"no-store"))
+        if call.etag:
+            response.raw_headers.append((b"etag", call.etag.encode()))
+        return response
+
+    def _find(self, method: str, path: str) -> tuple[Route, Parameters, dict[str, str]]:
+        allowed: list[str] = []
+        for route, parameters in self._routes:
+            if match := route.path_regex.match(path):
+                allowed += route.methods or ()
+                if method in allowed:
+                    return route, parameters, match.groupdict()
+        raise no_route(", ".join(allowed))
+
+
+def _response_of(result: object) -> Response:
+    if result is None:
+        return Response(status_code=204)
+    if isinstance(result, Response):
+        return result
+    return Response(dumps(result), media_type="application/json")
