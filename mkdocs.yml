@@ -112,6 +112,7 @@ nav:
       - primitives/id_generator.md
   - Operations:
       - deploy.md
+      - kubernetes.md
       - growing.md
       - networking.md
       - members.md

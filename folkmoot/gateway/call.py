@@ -70,5 +70,8 @@ class Call:
                 raise
             raise Problem(409, "not_granted", f"{error} (wait={wait_s:g})") from None
         lease, validity = await self.gateway.leases.add(client, grant, ttl_s, self.received_at)
+        if self.disconnected.done():  # it will never learn the ID
+            await grant.put_back()
+            await self.gateway.leases.end(lease)
         fence = ".".join(map(str, grant.fence))
         return grant, {"id": lease.id, "token": grant.token, "fence": fence, **validity}

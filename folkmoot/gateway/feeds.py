@@ -1,7 +1,7 @@
 """Shares one watch among streams, and keeps its recent events so that a stream can resume.
 
-Servers keep no history of changes. A reader whose position a feed does not cover, because it is
-new, slow or was away, gets a `resync` event with the current state. Readers have no buffers.
+Readers have no buffers. One whose position a feed does not cover, because it is new, slow or was
+away, catches up from the servers: by a `resync` with the current state, or from a topic's history.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, aclosing
 from operator import itemgetter
-from typing import Any
+from typing import Any, Protocol
 
 import anyio
 import attrs
@@ -28,13 +28,25 @@ _CHUNK_BYTES = 16 << 10
 Data = dict[str, object]
 
 
+class Followable(Protocol):
+    """What a feed needs from a primitive."""
+
+    def watch(self) -> AbstractAsyncContextManager[Any]:
+        """Return the live changes."""
+
+    def describe_change(self, change: Any, /) -> tuple[str, Data]:
+        """Return the name and data of an event."""
+
+    async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
+        """Return a bounded chunk that brings a reader closer to the present, and where it ends."""
+
+
 @attrs.frozen
 class Source:
-    """What a primitive contributes to a stream."""
+    """A watch whose past changes the servers do not keep."""
 
     watch: Callable[..., AbstractAsyncContextManager[Any]]
     describe_change: Callable[[Any], tuple[str, Data]]
-    """Returns the name and data of an event."""
     read_state: Callable[[], Awaitable[tuple[Data, int]]]
     """Returns the data and revision of a `resync`."""
 
@@ -54,11 +66,16 @@ class Source:
 
         return cls(watch, describe_change, read_state)
 
+    async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
+        """Return a `resync`, wherever the reader was."""
+        state, revision = await self.read_state()
+        return Position(revision), encode_event("resync", Position(revision), state)
+
 
 class Feed:
     """One watch. `_events` holds every event after `_floor`, in order."""
 
-    def __init__(self, source: Source, bytes_max: Callable[[], int]) -> None:
+    def __init__(self, source: Followable, bytes_max: Callable[[], int]) -> None:
         self.readers = 0
         self._source = source
         self._bytes_max = bytes_max
@@ -76,30 +93,25 @@ class Feed:
         """Yield the events after a position."""
         while not self._known_revision:
             await self._wait()
-        if position is None or position.revision > self._known_revision:
-            position = Position(0)  # an ID from the future may be of a restored cluster
-        if position >= self._floor:
-            yield HEARTBEAT
+        has_begun = False
         while True:
-            if position < self._floor:
-                position, chunk = await self._resync()
+            # An ID from the future may predate a restore, so it is not trusted either.
+            if position is None or not self._floor <= position <= Position(self._known_revision):
+                position, chunk = await self._source.catch_up(position)
+                self._known_revision = max(self._known_revision, position.revision)
             else:
                 position, chunk = self._after(position)
-            if not chunk:
+            if not chunk and has_begun:
                 with anyio.move_on_after(heartbeat_s):
                     await self._wait()
                     continue
+            has_begun = True  # the first chunk sends the headers
             yield chunk or HEARTBEAT
 
     async def _wait(self) -> None:
         if self._error is not None:
             raise self._error
         await self._changed.wait()
-
-    async def _resync(self) -> tuple[Position, bytes]:
-        state, revision = await self._source.read_state()
-        self._known_revision = max(self._known_revision, revision)
-        return Position(revision), encode_event("resync", Position(revision), state)
 
     def _after(self, position: Position) -> tuple[Position, bytes]:
         start, chunk = bisect_right(self._events, position, key=itemgetter(0)), b""
@@ -162,7 +174,7 @@ class Feeds:
         self._idle: dict[Hashable, asyncio.TimerHandle] = {}
 
     async def read(
-        self, key: Hashable, source: Source, position: Position | None
+        self, key: Hashable, source: Followable, position: Position | None
     ) -> AsyncGenerator[bytes, None]:
         """Yield a source's events. `key` must identify both the source and the caller's rights."""
         if timer := self._idle.pop(key, None):

@@ -39,7 +39,7 @@ class Lease:
         """The `Grant` or `Registration`, once entered."""
         self.expires_at = 0.0
         self.ended = asyncio.Event()
-        self.releasing = asyncio.Lock()
+        self.busy = asyncio.Lock()
 
     def check(self) -> None:
         """Raise unless it is held, as far as this process knows."""
@@ -66,7 +66,7 @@ class Lease:
     @asynccontextmanager
     async def release(self) -> AsyncIterator[None]:
         """Run a block that releases the grant. If the cluster refuses, the promise stands."""
-        async with self.releasing:
+        async with self.busy:
             self.check()
             yield
             self.ended.set()
@@ -77,7 +77,7 @@ class Lease:
             with anyio.move_on_after(left_s):
                 await self.ended.wait()
         self.ended.set()
-        async with self.releasing:
+        async with self.busy:
             pass  # a release in flight goes first
 
 
@@ -116,8 +116,9 @@ class Leases:
     async def renew(self, lease: Lease, ttl_s: float | None, received_at: float) -> Validity:
         """Promise another validity. Earlier ones stand, even if they end later."""
         self.check_open()
-        await lease.confirm()
-        return self._promise(lease, ttl_s or lease.ttl_s, received_at)
+        async with lease.busy:  # a release in flight may yet be refused
+            await lease.confirm()
+            return self._promise(lease, ttl_s or lease.ttl_s, received_at)
 
     async def end(self, lease: Lease) -> None:
         """Leave the lease's block now, at its caller's request."""

@@ -7,7 +7,7 @@ from folkmoot import ClientConfig
 WAIT_MAX_S = 300
 NESTING_MAX = 64
 PAGE_KEYS_MAX = 1000
-OPERATIONS_MAX = 128
+OPERATIONS_MAX = 100
 
 
 @attrs.frozen(kw_only=True)

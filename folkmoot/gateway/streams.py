@@ -10,7 +10,7 @@ from starlette.types import Receive, Scope, Send
 import folkmoot
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.events import HEARTBEAT, Position, encode_problem
-from folkmoot.gateway.feeds import Source
+from folkmoot.gateway.feeds import Followable
 from folkmoot.gateway.problems import Problem, problem_of
 
 _HEADERS = (
@@ -62,7 +62,7 @@ class EventStream(Response):
 
 
 def watch_stream(
-    call: Call, key: Hashable, source: Source, last_event_id: str | None
+    call: Call, key: Hashable, source: Followable, last_event_id: str | None
 ) -> EventStream:
     """Return a watch's stream. One client's streams with equal keys share a feed."""
     position = Position.parse(last_event_id) if last_event_id else None

@@ -12,7 +12,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
-from tests.gateway.support import Api, problem, until
+from tests.gateway.support import Api, problem, running, until
 
 pytestmark = pytest.mark.anyio
 
@@ -127,7 +127,7 @@ async def test_transfer_waits_for_the_leader(api):
     election = api.cluster.election("e")
     term = await api.ok("POST elections/e/campaign?ttl=20", "a")
     assert (await api.ok("GET elections/e"))["leader"]["value"] == "a"
-    successor = asyncio.create_task(api.ok("POST elections/e/campaign?wait=20"))
+    successor = asyncio.create_task(api.ok("POST elections/e/campaign?wait=20&priority=9"))
     await until(lambda: api.session.waiters.used)
     await api.cluster.counter("barrier").add()
     await election.transfer_to((await election.candidates())[0])
@@ -147,6 +147,23 @@ async def test_disconnected_waiter_is_withdrawn(api):
     await until(lambda: not api.session.waiters.used)
     await api.cluster.counter("barrier").add()
     assert (await api.ok("GET locks/l"))["waiting"] == 0
+
+
+async def test_item_granted_during_a_disconnect_is_put_back(api, monkeypatch):
+    add, granted, gone = api.gateway.leases.add, anyio.Event(), anyio.Event()
+
+    async def add_late(*args):
+        granted.set()
+        await gone.wait()
+        return await add(*args)
+
+    monkeypatch.setattr(api.gateway.leases, "add", add_late)
+    await api.ok("POST queues/q/items", "job")
+    async with api.raw("POST /v1/queues/q/take?ttl=30 HTTP/1.1\nHost: localhost\n\n"):
+        await granted.wait()
+    assert (await api.ok("GET queues/q"))["delivered"] == 1
+    gone.set()
+    assert (await api.ok("POST queues/q/take?wait=5"))["attempt"] == 1
 
 
 async def test_semaphore(api):

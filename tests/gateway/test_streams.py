@@ -1,5 +1,7 @@
 """A stream misses no event without saying so."""
 
+import asyncio
+
 import pytest
 
 from folkmoot.gateway import feeds
@@ -87,10 +89,27 @@ async def test_topic_resumes_on_another_gateway(node):
                 (second, last, []),
                 (second, start, ["resync"]),
             ]:
-                expected = ["ready", *gap, 1, 2]
+                expected = [*gap, 1, 2]
                 async with api.events(path, after) as resumed:
                     events = [await resumed() for _ in expected]
                 assert [data.get("value", kind) for kind, data, _ in events] == expected
+
+
+async def test_subscriber_behind_the_feed_misses_nothing(api, monkeypatch):
+    monkeypatch.setattr(feeds, "FEED_BYTES_MAX", 200)
+
+    async def publish(numbers):
+        await asyncio.gather(*(api.cluster.topic("t").publish([n, "x" * 2000]) for n in numbers))
+
+    await publish(range(100))
+    async with api.events("topics/t/events?since=0") as read:
+        await publish(range(100, 200))
+        assert [(await read())[1]["value"][0] for _ in range(200)] == list(range(200))
+        await api.ok(
+            "POST transactions",
+            [{"op": "topic.publish", "name": "t", "value": n} for n in range(20)],
+        )
+        assert [(await read())[1]["value"] for _ in range(20)] == list(range(20))
 
 
 async def test_leader_changes(api):
@@ -113,12 +132,16 @@ async def test_heartbeats_and_cleanup(kind, monkeypatch):
         await until(lambda: api.session.is_idle and not list(api.cluster.client.requests.all()))
 
 
-async def test_stalled_reader_is_bounded_and_disconnected():
-    request = "GET /v1/values/v/events HTTP/1.1\nHost: localhost\n\n"
+@pytest.mark.parametrize("kind", ["values", "topics"])
+async def test_stalled_reader_is_bounded_and_costs_no_grant(kind):
+    request = f"GET /v1/{kind}/v/events HTTP/1.1\nHost: localhost\n\n"
     async with running(limits=Limits(transfer_s=0.3)) as api, api.raw(request) as reader:
-        await reader.readuntil(b"resync")
+        await reader.readuntil(b"event: ")
+        grant = await api.ok("POST locks/l/acquire?ttl=30")
+        write = api.cluster.value("v").set if kind == "values" else api.cluster.topic("v").publish
         for _ in range(60):
-            await api.cluster.value("v").set("x" * 400_000)
+            await write("x" * 400_000)
         (feed,) = api.gateway.feeds._feeds.values()
         assert feed._size < feeds.FEED_BYTES_MAX + 500_000
         await until(lambda: not api.session.streams.used)
+        await api.ok(f"POST grants/{grant['id']}/renew")

@@ -1,14 +1,13 @@
-"""Topics. The servers retain their messages, so a subscription needs no feed."""
+"""Topics."""
 
-from collections.abc import AsyncGenerator
 from typing import Annotated, Any
 
-import anyio
 from fastapi import Query
 
 import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.events import HEARTBEAT, Position, encode_event
+from folkmoot.gateway.feeds import Data
 from folkmoot.gateway.schemas import (
     Codec,
     Fence,
@@ -18,10 +17,12 @@ from folkmoot.gateway.schemas import (
     Written,
     parse_fence,
 )
-from folkmoot.gateway.streams import EventStream
+from folkmoot.gateway.streams import EventStream, watch_stream
 from folkmoot.gateway.values import from_json, to_json
 
 router = router_for("topics")
+
+_REPLAY_BYTES = 64 << 10
 
 Since = Annotated[
     int | None, Query(ge=0, description="Start after this revision; 0 for all retained messages.")
@@ -45,32 +46,39 @@ async def subscribe(
     codec: Codec = None,
     last_event_id: LastEventId = None,
 ) -> EventStream:
-    """Stream `ready`, then `message` events. `resync` replaces messages that are gone."""
-    if last_event_id:
-        since = Position.parse(last_event_id).revision
-    topic = call.cluster.topic(name, codec=codec)
-    return EventStream(call, _read(topic, since, call.gateway.settings.limits.heartbeat_s))
+    """Stream `message` events. `ready` gives a new reader an ID, and `resync` marks a gap."""
+    source = _Messages(call.cluster.topic(name, codec=codec))
+    after = last_event_id or (None if since is None else str(since))
+    return watch_stream(call, ("topic", name, codec), source, after)
 
 
-async def _read(
-    topic: folkmoot.Topic[Any], since: int | None, heartbeat_s: float
-) -> AsyncGenerator[bytes, None]:
-    first = "ready"
-    if since:
-        async with topic.subscribe() as present:
-            if since > present.revision:  # of another cluster, or from before a restore
-                first, since = "resync", None
-    async with topic.subscribe(since=since) as messages:
-        yield encode_event(first, Position(messages.revision), {})
-        while True:
-            item = None
-            with anyio.move_on_after(heartbeat_s):
+class _Messages:
+    """A topic as the source of a feed. Readers that are behind replay its retained messages."""
+
+    def __init__(self, topic: folkmoot.Topic[Any]) -> None:
+        self._topic = topic
+        self.watch = topic.subscribe
+
+    def describe_change(self, message: folkmoot.Message[Any]) -> tuple[str, Data]:
+        return "message", {"value": to_json(message.value)}
+
+    async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
+        async with self._topic.subscribe() as live:
+            present = Position(live.revision)
+        if position is None:
+            return present, encode_event("ready", present, {})
+        if position > present:
+            return present, encode_event("resync", present, {})
+        newest, chunk = (await self._topic.describe()).newest, bytearray()
+        async with self._topic.subscribe(since=position.revision) as messages:
+            while messages.revision < newest:
+                if len(chunk) >= _REPLAY_BYTES:
+                    return Position(messages.revision), bytes(chunk)
                 item = await anext(messages)
-            if item is None:
-                yield HEARTBEAT
-            elif isinstance(item, folkmoot.Resync):
-                yield encode_event("resync", Position(item.revision), {})
-            else:
-                yield encode_event(
-                    "message", Position(item.revision), {"value": to_json(item.value)}
+                kind, data = (
+                    ("resync", {})
+                    if isinstance(item, folkmoot.Resync)
+                    else self.describe_change(item)
                 )
+                chunk += encode_event(kind, Position(item.revision), data)
+        return max(present, Position(messages.revision)), bytes(chunk) or HEARTBEAT
