@@ -1,4 +1,4 @@
-"""Print pip constraints that pin the runtime dependencies to their declared lower bounds.
+"""Print pip requirements that pin the runtime dependencies to their declared lower bounds.
 
 `make test-lowest` installs with these. Development tools are left for pip to resolve.
 """
@@ -10,12 +10,24 @@ from packaging.requirements import Requirement
 
 EVENT_LOOPS = ("trio", "uvloop")
 """Optional packages that the library itself runs on."""
+OMITTED_TOOLS = ("import-linter", "schemathesis")
+"""They need a newer click or rich, and the quick suite does not run them."""
+
+
+def read_project() -> dict:
+    return tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))[
+        "project"
+    ]
+
+
+def tools() -> list[str]:
+    lines = read_project()["optional-dependencies"]["dev"]
+    return [line for line in lines if Requirement(line).name not in OMITTED_TOOLS]
 
 
 def constraints() -> list[str]:
     """Return NAME==VERSION for each dependency of the library and gateway, and each event loop."""
-    text = (Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8")
-    project = tomllib.loads(text)["project"]
+    project = read_project()
     required = [Requirement(line) for line in project["dependencies"]]
     required += map(Requirement, project["optional-dependencies"]["gateway"])
     extras = project["optional-dependencies"].values()
@@ -32,4 +44,4 @@ def pin(requirement: Requirement) -> str:
 
 
 if __name__ == "__main__":
-    print("\n".join(constraints()))
+    print("\n".join(constraints() + tools()))
