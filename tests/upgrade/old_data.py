@@ -10,7 +10,9 @@ backups too, and what that release read. This runs on the old release: it import
 from __future__ import annotations
 
 import contextlib
+import enum
 import json
+import math
 import os
 import re
 import shutil
@@ -34,8 +36,10 @@ PROGRAM = (sys.executable, "-m", "folkmoot")
 PARTS = ("snapshot", "log")
 """Each resource is there twice: written before the backup, which compacts, and after it."""
 HOUR_S = 3600
+YEAR_2100 = 4_102_444_800
 IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
 IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
+IS_SINCE_0_4 = hasattr(folkmoot.Cluster, "codec_of")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -62,6 +66,16 @@ class Tally(folkmoot.Machine):
 
     def restore(self, data: list[str]) -> None:
         self._words = [*data]
+
+
+class Plan(enum.Enum):
+    FREE = "free"
+
+
+def _account_model() -> Any:
+    import pydantic  # slow to import, and every server imports this module for Tally
+
+    return pydantic.create_model("Account", plan=Plan, seats=list[int])
 
 
 async def write(cluster: folkmoot.Cluster, part: str) -> None:
@@ -162,6 +176,82 @@ async def owned_since_0_2(cluster: folkmoot.Cluster, part: str) -> dict[str, Any
     }
 
 
+def _configurable(cluster: folkmoot.Cluster, part: str) -> list[tuple[Any, dict[str, Any]]]:
+    """Return proxies with their initial settings, each with the changes to make."""
+    name = f"{part}/configured"
+    return [
+        (cluster.queue(f"{name}/queue"), {"size": 7, "attempts": 2}),
+        (cluster.topic(f"{name}/topic"), {"count": 5, "age": HOUR_S}),
+        (cluster.counter(f"{name}/counter"), {"bounds": (-1, 9)}),
+        (cluster.rate_limiter(f"{name}/limiter", rate=1), {"rate": 3, "per": 60, "burst": 4}),
+        (cluster.lock(f"{name}/lock"), {"lock_delay": 2}),
+        (cluster.semaphore(f"{name}/semaphore", permits=1), {"permits": 6}),
+    ]
+
+
+async def _write_since_0_4(cluster: folkmoot.Cluster, part: str) -> None:
+    await cluster.map(f"{part}/json", codec="json").set("key", 4)
+    await cluster.map(f"{part}/labelled", codec="bytes").set("key", b"5")
+    await cluster.set_codec(f"{part}/labelled", "json")
+    await cluster.map(f"{part}/unlabelled").set("key", 6)
+    await cluster.set_codec(f"{part}/unlabelled", None)
+
+    keys, elements = cluster.map(f"wall/{part}/map"), cluster.set(f"wall/{part}/set")
+    await keys.set("expired", 0, expires_at=1_000_000_000)
+    await keys.set_many({"kept": 1, "permanent": 2}, expires_at=YEAR_2100)
+    await keys.touch("permanent")
+    await cluster.value(f"wall/{part}/value").set(3, expires_at=YEAR_2100 + 1)
+    await elements.add("touched", ttl=HOUR_S)
+    await elements.touch("touched", expires_at=YEAR_2100 + 2)
+    await cluster.multi_map(f"wall/{part}/multi_map").put("key", 4, expires_at=YEAR_2100 + 3)
+
+    for proxy, changes in _configurable(cluster, part):
+        await proxy.configure(**changes)
+    await cluster.queue(f"{part}/limited", size=3).limit(size=3)
+
+    deep = json.loads("[" * 60 + "]" * 60)
+    await cluster.map(f"{part}/values").set_many({"nan": math.nan, "deep": deep})
+    model = _account_model()
+    await cluster.map(f"{part}/models", model).set(Plan.FREE, model(plan=Plan.FREE, seats=[1]))
+
+    tree = cluster.tree(f"{part}/pruned")
+    for path in ("/kept", "/deleted"):
+        await tree.create(path, 0)
+    await tree.delete("/deleted", if_version=(await tree.entry("/deleted")).version)
+    lock = cluster.lock(f"{part}/extended")
+    async with lock.hold(ttl=HOUR_S) as held:
+        await lock.extend(held, HOUR_S, add=True)
+
+
+async def read_since_0_4(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
+    """Return the data that 0.3.0 could not store, in JSON form."""
+    coded = [f"{part}/{name}" for name in ("json", "labelled", "unlabelled", "values")]
+    keys = cluster.map(f"wall/{part}/map")
+    account = await cluster.map(f"{part}/models", _account_model()).get("free")
+    found = {
+        "codecs": [await cluster.codec_of(name) for name in coded],
+        "values": [repr(await cluster.map(name).items()) for name in coded],  # NaN != NaN
+        "model": account.model_dump(mode="json"),
+        "expires": {key: (await keys.entry(key)).ttl is not None for key in await keys.keys()},
+        "settings": [await proxy.settings() for proxy, _ in _configurable(cluster, part)],
+        "limited": await cluster.queue(f"{part}/limited").settings(),
+        "pruned": await cluster.tree(f"{part}/pruned").children(),
+    }
+    return dict(json.loads(json.dumps(found)))
+
+
+async def read_expiry_times(url: str) -> dict[str, list[float]]:
+    """Return the `expires_at` values of each part. Only an export reports them exactly."""
+    done = await anyio.run_process([*PROGRAM, "export", "--prefix=wall/", f"--url={url}"])
+    found: dict[str, list[float]] = {}
+    for record in map(json.loads, done.stdout.splitlines()):
+        if "resource" in record:
+            times = found.setdefault(record["resource"].split("/")[1], [])
+        elif "expires_at" in record:
+            times.append(record["expires_at"])
+    return found
+
+
 async def read(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
     """Return what outlives sessions, as JSON has it."""
     users, topic = cluster.map(f"{part}/map"), cluster.topic(f"{part}/topic", count=3)
@@ -250,6 +340,8 @@ async def _fill(
         await cluster.wait_ready(30)
         for part in PARTS:
             await write(cluster, part)
+            if IS_SINCE_0_4:
+                await _write_since_0_4(cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -260,6 +352,10 @@ async def _fill(
         if IS_SINCE_0_2:
             found["data since 0.2"] = {part: await read_since_0_2(cluster, part) for part in PARTS}
             found["owned since 0.2"] = {one: await owned_since_0_2(cluster, one) for one in PARTS}
+        if IS_SINCE_0_4:
+            found["data since 0.4"] = {part: await read_since_0_4(cluster, part) for part in PARTS}
+            if isinstance(url, str):
+                found["expiry times"] = await read_expiry_times(url)
         await anyio.sleep(0.5)
         keep()
         tasks.cancel_scope.cancel()

@@ -87,8 +87,18 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
     return {**expected["data"], "new": await read(cluster, "new")}
 
 
+async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
+    if "data since 0.4" not in expected:
+        return
+    for part in parts:
+        assert await old_data.read_since_0_4(cluster, part) == expected["data since 0.4"][part]
+    if url:
+        times = {part: expected["expiry times"][part] for part in parts}
+        assert await old_data.read_expiry_times(url) == times
+
+
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"b0092ac6", "ef5a9e7b", "0.1.0", "0.2.0", "0.3.0", "b5d269ed"} <= {*ARCHIVES}
+    assert {"b0092ac6", "ef5a9e7b", "0.1.0", "0.2.0", "0.3.0", "b5d269ed", "0.4.0"} <= {*ARCHIVES}
 
 
 async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) -> None:
@@ -99,6 +109,7 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
         data["new"] = await read(cluster, "new")
     async with folkmoot.open(tmp_path / "embedded", machines=[Tally]) as cluster:
         assert {part: await read(cluster, part) for part in data} == data
+        await check_since_0_4(cluster, expected["embedded"])
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
@@ -111,6 +122,7 @@ async def test_servers_keep_their_data_and_sessions(
         run("snapshot", "save", str(tmp_path / "new.fm"), "--url", servers.url)  # this compacts
     async with serving(servers) as cluster:
         assert {part: await read(cluster, part) for part in data} == data
+        await check_since_0_4(cluster, expected[name], servers.url)
 
 
 @pytest.mark.usefixtures("expected")
@@ -153,6 +165,7 @@ async def test_a_cluster_is_restored(tmp_path: Path, expected: Any, source: str)
     config = servers.servers[0].config_path
     run("snapshot", "restore", str(backup), f"--config={config}", f"--machine={MACHINE}")
     async with serving(servers) as cluster:
+        await check_since_0_4(cluster, expected["three"], servers.url, parts)
         for part in parts:
             assert await read(cluster, part) == expected["three"]["data"][part]
             async with cluster.lock(f"{part}/lock").hold(timeout=5) as held:
