@@ -147,9 +147,9 @@ $(STAMP): pyproject.toml | $(BIN)/python
 $(LOWEST)/.stamp: pyproject.toml tests/lowest_versions.py | $(STAMP)
 	@echo "Installing the lowest supported versions into $(LOWEST) ..."
 	@$(BIN)/python -m venv $(LOWEST)
-	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/constraints.txt
+	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/requirements.txt
 	$(LOWEST)/bin/python -m pip --disable-pip-version-check --quiet install --no-compile \
-		--constraint $(LOWEST)/constraints.txt -e '.[dev,fast]'
+		-r $(LOWEST)/requirements.txt -e .
 	@touch $@
 
 $(SITE): pyproject.toml | $(BIN)/python
