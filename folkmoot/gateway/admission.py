@@ -74,8 +74,6 @@ class Admission:
         limit = self._gateway.settings.limits.body_bytes
         declared = int(call.headers.get(b"content-length", 0))
         has_more = declared > 0 or b"transfer-encoding" in call.headers
-        if has_more and b"upgrade" in call.headers:  # the parser would drop the body
-            raise invalid("protocol upgrades are not supported: set your client to HTTP/1.1")
         while has_more and max(declared, len(call.body)) <= limit:
             message = await receive()
             if message["type"] != "http.request":

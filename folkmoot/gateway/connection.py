@@ -4,6 +4,7 @@ import asyncio
 import time
 from typing import Any
 
+import httptools
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
 from folkmoot.gateway.problems import Problem, invalid, overloaded
@@ -44,17 +45,44 @@ class Connection(HttpToolsProtocol):
     def data_received(self, data: bytes) -> None:
         """Parse in pieces, because the parser buffers a header of any length."""
         self._receiving_since = self._receiving_since or time.monotonic()
+        super().data_received(b"")  # stops the idle timer
         limit = self._limits.header_bytes
         while data and not self.transport.is_closing():
             room = limit - self._header_bytes
             piece, data = data[:room], data[room:]
             self._header_bytes += len(piece)
-            super().data_received(piece)
+            self._parse(piece)
             if self._header_bytes >= limit:
                 detail = f"the URL and headers exceed {limit} bytes: shorten them"
                 self._refuse(Problem(431, "too_large", detail))
             elif self._unanswered > _PIPELINE_MAX:
                 self.transport.abort()
+
+    def _parse(self, data: bytes) -> None:
+        """Ignore offers to upgrade, which Java's client makes by default.
+
+        The parser would drop the body of such a request, so it is parsed again without the offer.
+        """
+        while True:
+            try:
+                self.parser.feed_data(data)
+                return
+            except httptools.HttpParserError:
+                break
+            except httptools.HttpParserUpgrade as upgrade:
+                method, version = self.parser.get_method(), self.parser.get_http_version()
+                headers = [b"%s: %s" % one for one in self.headers if one[0] != b"upgrade"]
+                if len(headers) == len(self.headers):  # CONNECT
+                    break
+                line = b"%s %s HTTP/%s" % (method, self.url, version.encode())
+                data = b"\r\n".join([line, *headers, b"", data[upgrade.args[0] :]])
+                self.parser = httptools.HttpRequestParser(self)
+        self._refuse(invalid("the request is not valid HTTP/1.1: is the URL percent-encoded?"))
+
+    def on_headers_complete(self) -> None:
+        """Start the request, unless it will be parsed again."""
+        if not self.parser.should_upgrade():
+            super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
         """Exempt the body from the header limit."""
@@ -63,6 +91,8 @@ class Connection(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         """Stop timing the request."""
+        if self.parser.should_upgrade():
+            return
         self._receiving_since, self._header_bytes = None, 0
         self._unanswered += 1
         super().on_message_complete()
@@ -78,10 +108,6 @@ class Connection(HttpToolsProtocol):
         """Record that the caller is reading."""
         self._stalled_since = None
         super().resume_writing()
-
-    def send_400_response(self, msg: str) -> None:
-        """Reject malformed HTTP with a problem document."""
-        self._refuse(invalid("the request is not valid HTTP/1.1: is the URL percent-encoded?"))
 
     def _check(self) -> None:
         now, limit_s = time.monotonic(), self._limits.transfer_s

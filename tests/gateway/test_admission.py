@@ -68,12 +68,26 @@ async def test_slow_oversized_and_malformed_http():
             (PUT + "Transfer-Encoding: chunked\n\n10\n1234567890123456\n", 503),
             (PUT + "X: " + "x" * 33_000, 431),
             ("nonsense\n\n", 400),
+            ("CONNECT / HTTP/1.1\nHost: localhost\n\n", 400),
         ]:
             async with api.raw(request) as reader:
                 assert int((await reader.readuntil(b'"applied":"no"')).split()[1]) == status
         await until(lambda: api.session.is_idle)
         assert api.session.body_bytes.used == 0
         assert await api.cluster.resources() == []
+
+
+@pytest.mark.parametrize("connection", ["Upgrade, HTTP2-Settings", "Upgrade, close"])
+@pytest.mark.parametrize(
+    "body", ["Content-Length: 2\n\n42", "Transfer-Encoding: chunked\n\n2\n42\n0\n\n"]
+)
+async def test_an_offer_of_http2_is_ignored(connection, body):
+    """Java's standard client makes this offer by default."""
+    head = f"PUT /v1/values/v HTTP/1.1\nHost: localhost\nConnection: {connection}\nUpgrade: h2c\n"
+    async with running() as api:
+        async with api.raw(head + body) as reader:
+            assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
+        assert await api.cluster.value("v").get() == 42
 
 
 async def test_limits_refuse_at_once_and_spare_holders():
