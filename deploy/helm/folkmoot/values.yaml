@@ -17,7 +17,7 @@ clusterDomain: ""
 replicas: 3
 # A restarted server stays unready for this long, so that DNS caches expire before the next stops.
 dnsCacheSeconds: 30
-# No CPU limit, because throttling causes elections.
+# No CPU limit, because throttling causes elections. Raise the memory limit with the request.
 resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 1Gi }
@@ -47,7 +47,7 @@ tls:
     # The cluster name in certificates and tokens. Defaults to NAME.NAMESPACE.
     clusterName: ""
     duration: 2160h
-    renewBefore: 720h # an alert fires at 21 days
+    renewBefore: 720h # shorter than duration; an alert fires at 21 days
     # Each of these applications gets the secret NAME-client-APPLICATION-tls.
     clients: []
 
@@ -91,6 +91,12 @@ alerts:
   labels: {}
   disabled: [] # alert names
 
+# The service that clients connect to first, and the headless service that names each server.
+service:
+  annotations: {}
+membersService:
+  annotations: {}
+
 networkPolicy:
   enabled: true
   # NetworkPolicy peers that may use the client port, besides the chart's pods. Empty allows all.
@@ -104,6 +110,11 @@ podDisruptionBudget:
 spread:
   nodes: required
   zones: preferred
+# Adds to `spread`. nodeAffinity applies to all pods, the other kinds only to the servers.
+affinity: {}
+
+# For all objects and pods, but not selectors or data volume claims. A change restarts the pods.
+commonLabels: {}
 
 # For the servers only.
 podLabels: {}
@@ -114,6 +125,8 @@ extraVolumes: []
 extraVolumeMounts: []
 
 # For all pods. The defaults meet the "restricted" Pod Security Standard.
+serviceAccount:
+  name: "" # an existing account; its token is not mounted
 nodeSelector: {}
 tolerations: []
 podSecurityContext:

@@ -1,6 +1,6 @@
 """Render the Helm chart. `python -m tests.e2e.deploy.chart` rewrites the generated files.
 
-The chart takes its version, setting names and alerts from the project. The kustomize manifests are
+The chart takes its version, settings and alerts from the project. The kustomize manifests are
 the chart's default output, without the hooks.
 """
 
@@ -15,6 +15,7 @@ import yaml  # noqa: TID251 - Kubernetes manifests
 from folkmoot.core.version import __version__
 from folkmoot.settings.config_sources import SETTINGS
 from tests.e2e.deploy.files import DEPLOY, NAMESPACE, objects
+from tests.e2e.deploy.setting_schema import DEFINITIONS, schema_of
 
 CHART = DEPLOY / "helm/folkmoot"
 PRODUCTION = DEPLOY / "helm/examples/production.yaml"
@@ -56,11 +57,12 @@ def _schema(alerts):
 
     schema = json.loads((CHART / "values.schema.json").read_text())
     config = schema["properties"]["config"] = table()
-    for path in SETTINGS:
+    schema["definitions"] |= DEFINITIONS
+    for path, setting in SETTINGS.items():
         if not RESERVED.fullmatch(path):
             section, _, name = path.rpartition(".")
             parent = config["properties"].setdefault(section, table()) if section else config
-            parent["properties"][name] = {"$ref": "#/definitions/setting"}
+            parent["properties"][name] = schema_of(setting)
     names = [rule["alert"] for one in yaml.safe_load(alerts)["groups"] for rule in one["rules"]]
     schema["properties"]["alerts"]["properties"]["disabled"]["items"] = {"enum": names}
     return re.sub(r"\{\n +(.*)\n +\}", r"{ \1 }", json.dumps(schema, indent=2)) + "\n"

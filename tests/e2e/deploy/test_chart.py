@@ -33,6 +33,8 @@ PROFILES = {
         "--set=extraEnv[0].name=A,extraEnv[0].value=b,podSecurityContext.runAsUser=null",
         "--set=extraVolumes[0].name=a,extraVolumes[0].configMap.name=a",
         "--set=extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/a",
+        "--set=commonLabels.a=c,serviceAccount.name=a,service.annotations.a=b",
+        "--set=affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=a",
         "--set=networkPolicy.clients[0].podSelector.matchLabels.a=b",
     ],
 }

@@ -18,6 +18,13 @@ labels:
   app.kubernetes.io/instance: {{ quote $root.Release.Name }}
   app.kubernetes.io/managed-by: {{ $root.Release.Service }}
   helm.sh/chart: {{ $root.Chart.Name }}-{{ $root.Chart.Version | replace "+" "_" }}
+  {{- with $root.Values.commonLabels }}{{ toYaml . | nindent 2 }}{{ end }}
+{{- end }}
+
+{{/* Takes (list $ SUFFIX). The labels of a pod other than a server. */}}
+{{- define "folkmoot.podLabels" -}}
+{ app.kubernetes.io/name: {{ include "folkmoot.name" (first .) }}{{ last . }}
+{{- range $key, $value := (first .).Values.commonLabels }}, {{ quote $key }}: {{ quote $value }}{{ end }} }
 {{- end }}
 
 {{- define "folkmoot.domain" -}}
@@ -76,6 +83,9 @@ podAffinity:
 {{- define "folkmoot.pod" -}}
 enableServiceLinks: false # FOLKMOOT_* variables are settings
 automountServiceAccountToken: false
+{{- with (.Values.serviceAccount).name }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- range $key, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" }}
 {{- if $value }}

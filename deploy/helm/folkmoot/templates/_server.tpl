@@ -21,6 +21,44 @@ toJson keeps large numbers out of exponent notation.
 {{- end }}
 {{- end }}
 
+{{/* The chart's own placement rules for servers. */}}
+{{- define "folkmoot.placement" -}}
+{{- $name := include "folkmoot.name" . -}}
+podAntiAffinity:
+  {{- if eq .Values.spread.nodes "required" }}
+  requiredDuringSchedulingIgnoredDuringExecution:
+    - topologyKey: kubernetes.io/hostname
+      labelSelector:
+        matchLabels: { app.kubernetes.io/name: {{ $name }} }
+  {{- else }}
+  preferredDuringSchedulingIgnoredDuringExecution:
+    - weight: 100
+      podAffinityTerm:
+        topologyKey: kubernetes.io/hostname
+        labelSelector:
+          matchLabels: { app.kubernetes.io/name: {{ $name }} }
+  {{- end }}
+{{- if and .Values.restore.file .Values.admin.enabled }}
+{{ include "folkmoot.backupAffinity" . }}
+{{- end }}
+{{- end }}
+
+{{/* Appends `affinity` to those rules. Replacing them could put a quorum on one node. */}}
+{{- define "folkmoot.serverAffinity" -}}
+{{- $own := include "folkmoot.placement" . }}
+{{- with .Values.affinity }}
+{{- $all := deepCopy . }}
+{{- range $kind, $rules := fromYaml $own }}
+{{- range $when, $terms := $rules }}
+{{- $_ := concat $terms (dig $kind $when list $all | default list) | dict $when | dict $kind | mergeOverwrite $all }}
+{{- end }}
+{{- end }}
+{{- toYaml $all }}
+{{- else }}
+{{- $own }}
+{{- end }}
+{{- end }}
+
 {{/* The server and restore containers. Starts inside `command`, and ends inside `volumeMounts`. */}}
 {{- define "folkmoot.server" -}}
   {{- "  - folkmoot # $0 of the script" }}

@@ -12,10 +12,14 @@ spec:
     matchLabels: { app.kubernetes.io/name: {{ $name }}-admin }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: {{ $name }}-admin }
+      labels: {{ include "folkmoot.podLabels" (list . "-admin") }}
     spec:
       terminationGracePeriodSeconds: 1
       {{- include "folkmoot.pod" . | nindent 6 }}
+      {{- with (.Values.affinity).nodeAffinity }}
+      affinity:
+        nodeAffinity: {{- toYaml . | nindent 10 }}
+      {{- end }}
       containers:
         - name: admin
           command: [sleep, infinity]

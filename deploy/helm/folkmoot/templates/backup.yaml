@@ -28,12 +28,16 @@ spec:
       activeDeadlineSeconds: 3600
       template:
         metadata:
-          labels: { app.kubernetes.io/name: {{ include "folkmoot.name" . }}-backup }
+          labels: {{ include "folkmoot.podLabels" (list . "-backup") }}
         spec:
           restartPolicy: Never
           {{- include "folkmoot.pod" . | nindent 10 }}
-          {{- if .Values.admin.enabled }}
-          affinity: {{- include "folkmoot.backupAffinity" . | nindent 12 }}
+          {{- if or .Values.admin.enabled (.Values.affinity).nodeAffinity }}
+          affinity:
+            {{- if .Values.admin.enabled }}{{ include "folkmoot.backupAffinity" . | nindent 12 }}{{ end }}
+            {{- with (.Values.affinity).nodeAffinity }}
+            nodeAffinity: {{- toYaml . | nindent 14 }}
+            {{- end }}
           {{- end }}
           containers:
             - name: backup

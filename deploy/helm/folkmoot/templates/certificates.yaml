@@ -5,6 +5,15 @@
 {{- if gt (len $cluster) 100 }}
 {{- fail (printf "the cluster name %s exceeds 100 characters: set tls.certManager.clusterName" $cluster) }}
 {{- end }}
+{{- $duration := include "folkmoot.seconds" $values.duration | atoi }}
+{{- $renewBefore := include "folkmoot.seconds" $values.renewBefore | atoi }}
+{{- if lt $duration 3600 }}
+{{- fail (printf "tls.certManager.duration (%s) must be at least 1h" $values.duration) }}
+{{- else if lt $renewBefore 300 }}
+{{- fail (printf "tls.certManager.renewBefore (%s) must be at least 5m" $values.renewBefore) }}
+{{- else if ge $renewBefore $duration }}
+{{- fail (printf "tls.certManager.renewBefore (%s) must be shorter than duration (%s): lower it. Below 504h, also add FolkmootCertificateEnds to alerts.disabled" $values.renewBefore $values.duration) }}
+{{- end }}
 {{- if not $values.issuerRef }}
 apiVersion: cert-manager.io/v1
 kind: Issuer

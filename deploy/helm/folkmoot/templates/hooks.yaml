@@ -16,11 +16,15 @@ spec:
   ttlSecondsAfterFinished: 3600
   template:
     metadata:
-      labels: { app.kubernetes.io/name: {{ $name }}-wait }
+      labels: {{ include "folkmoot.podLabels" (list . "-wait") }}
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1
       {{- include "folkmoot.pod" . | nindent 6 }}
+      {{- with (.Values.affinity).nodeAffinity }}
+      affinity:
+        nodeAffinity: {{- toYaml . | nindent 10 }}
+      {{- end }}
       containers:
         - name: wait
           command: [/bin/sh, -c, "until folkmoot status --timeout 2; do sleep 1; done"]

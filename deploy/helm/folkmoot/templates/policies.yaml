@@ -33,7 +33,8 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "folkmoot.metadata" (list . "") | nindent 2 }}
 spec:
-  maxUnavailable: 1
+  {{- /* Two servers both form the quorum. A single one is for development and must not block drains. */}}
+  maxUnavailable: {{ eq (int .Values.replicas) 2 | ternary 0 1 }}
   selector:
     matchLabels: { app.kubernetes.io/name: {{ $name }} }
 {{- end }}

@@ -3,6 +3,9 @@
 apiVersion: v1
 kind: Service
 metadata: {{- include "folkmoot.metadata" (list . "") | nindent 2 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: { app.kubernetes.io/name: {{ $name }} }
   ports:
@@ -12,6 +15,9 @@ spec:
 apiVersion: v1
 kind: Service
 metadata: {{- include "folkmoot.metadata" (list . "-members") | nindent 2 }}
+  {{- with (.Values.membersService).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true # pods must find each other to become ready
