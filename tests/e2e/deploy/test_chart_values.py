@@ -55,6 +55,7 @@ def test_values_that_would_fail_on_a_cluster_are_rejected(values, message):
         f"{AUDIT},{MOUNT}/",
         f"{AUDIT},securityContext.readOnlyRootFilesystem=false",
         "config.priority=$(PRIORITY),config.audit.directory=$(AUDIT)",
+        "commonLabels=null,podLabels=null,affinity=null,service=null,serviceAccount=null",
     ],
 )
 def test_consistent_values_are_accepted(values):

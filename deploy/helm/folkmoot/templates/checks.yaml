@@ -21,11 +21,11 @@
 {{- if and .Values.alerts.enabled (not .Values.serviceMonitor.enabled) }}
 {{- fail "alerts.enabled needs serviceMonitor.enabled=true" }}
 {{- end }}
-{{- if hasKey .Values.podLabels "app.kubernetes.io/name" }}
+{{- if hasKey (.Values.podLabels | default dict) "app.kubernetes.io/name" }}
 {{- fail "podLabels cannot set app.kubernetes.io/name, which selects the pods: remove it" }}
 {{- end }}
 {{- range list "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/managed-by" "helm.sh/chart" }}
-{{- if hasKey $.Values.commonLabels . }}
+{{- if hasKey ($.Values.commonLabels | default dict) . }}
 {{- fail (printf "commonLabels cannot set %s, which the chart sets: remove it" .) }}
 {{- end }}
 {{- end }}
