@@ -27,6 +27,10 @@ func call(method, url, body string, result any) error {
 	}
 	defer response.Body.Close()
 	data, err := io.ReadAll(response.Body)
+	switch response.StatusCode {
+	case 400, 401, 403, 404, 421: // a retry cannot help
+		log.Fatalf("%s: %s", url, data)
+	}
 	if response.StatusCode >= 400 {
 		return fmt.Errorf("%s: %s", response.Status, data)
 	}

@@ -10,6 +10,10 @@ async function call(method, path, body) {
     body: JSON.stringify(body),
     signal: AbortSignal.timeout(45_000),
   });
+  if ([400, 401, 403, 404, 421].includes(response.status)) {
+    console.error(`${response.url}: ${await response.text()}`);
+    process.exit(1); // a retry cannot help
+  }
   const result = response.status === 204 ? null : await response.json();
   if (!response.ok) throw new Error(`${result.detail} (applied: ${result.applied})`);
   return result;

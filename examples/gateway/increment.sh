@@ -2,10 +2,14 @@
 # Increment a counter under a lock with curl and jq, and print each value written.
 # Usage: sh increment.sh COUNT GATEWAY...    for example: 3 http://127.0.0.1:7480
 
+# Returns 2 if a retry cannot help, and 1 for other errors.
 call() {
-    method=$1 path=$2
+    method=$1 url=$gateway/v1/$2
     shift 2
-    curl --fail --silent --show-error --max-time 45 -X "$method" "$gateway/v1/$path" "$@"
+    reply=$(curl -sS --max-time 45 -w '%{http_code}' -X "$method" "$url" "$@") || return 1
+    case $reply in *2??) printf %s "${reply%???}"; return ;; esac
+    echo "$url: ${reply%???}" >&2
+    case $reply in *40[0134] | *421) return 2 ;; *) return 1 ;; esac
 }
 
 increment() {
@@ -26,6 +30,8 @@ while [ "$left" -gt 0 ]; do
     gateway=$1
     if increment; then
         left=$((left - 1))
+    elif [ $? -eq 2 ]; then
+        exit 1
     else # try the next gateway; a write whose response was lost may have counted
         shift
         set -- "$@" "$gateway"

@@ -12,6 +12,7 @@ import folkmoot
 from folkmoot.gateway.admission import Admission
 from folkmoot.gateway.dispatch import Dispatcher
 from folkmoot.gateway.problems import MEDIA_TYPE, Problem, draining, problem_of
+from folkmoot.gateway.reachability import Reachability
 from folkmoot.gateway.routes import (
     counters,
     elections,
@@ -67,7 +68,7 @@ class _Api(FastAPI):
         return document
 
 
-def create_app(gateway: Gateway) -> ASGIApp:
+def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
     """Return the ASGI application. It must be served through `connection.Connection`."""
     api = _Api(
         title="Folkmoot",
@@ -89,10 +90,14 @@ def create_app(gateway: Gateway) -> ASGIApp:
 
     @api.get("/readyz", tags=["probes"], operation_id="check_readiness")
     async def check_readiness() -> dict[str, str]:
-        """Fails while the gateway is stopping, or none of its sessions is connected."""
+        """Fails while the gateway is stopping, or cannot reach the cluster."""
         if gateway.draining.done():
             raise draining()
-        if not gateway.clients.is_connected:
+        if reachability and not gateway.clients.has_sessions:
+            if not await reachability.check():
+                detail = "no server completes a TLS handshake: check the cluster, --url and ca.crt"
+                raise Problem(503, "unavailable", detail)
+        elif not gateway.clients.is_connected:
             raise Problem(503, "unavailable", "the gateway is not connected: check the cluster")
         return {"status": "ok"}
 

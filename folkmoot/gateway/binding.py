@@ -23,8 +23,17 @@ Caller = Annotated[Call, Depends(HTTPBearer(description="Required if the cluster
 """The first parameter of every handler. The dependency only documents the token."""
 
 _PRECONDITIONS = frozenset({b"if-match", b"if-none-match"})
-_DOT_SEGMENTS = {",.": ".", ",..": ".."}
-"""HTTP clients remove "." and ".." from paths, even if they are percent-encoded."""
+_ESCAPES = {",": "", ",.": ".", ",..": ".."}
+"""HTTP clients remove "." and ".." from paths, even if they are percent-encoded.
+
+An empty segment is usually an unset variable, so the empty key needs an escape too.
+"""
+_EXPECTED = {
+    "fence": "a grant's `fence` field, such as 12.41 (not its `token` or `id`)",
+    "if_match": "one ETag, or *",
+    "last_event_id": "the `id` of an event",
+}
+"""What the parameters that have a pattern accept."""
 
 
 class Parameters:
@@ -68,13 +77,16 @@ class Parameters:
         except ValidationError as error:
             first = error.errors(include_url=False)[0]
             place = ".".join(map(str, first["loc"]))
+            if expected := _EXPECTED.get(place):
+                raise invalid(f"{place} is {first['input']!r:.60}: expected {expected}") from None
             raise invalid(f"{place:.200}: {first['msg']:.400}") from None
 
     def _from_url(self, segments: dict[str, str], query: bytes) -> dict[str, object]:
-        given: dict[str, object] = {
-            name: _DOT_SEGMENTS.get(text) or unquote(text, errors="strict")
-            for name, text in segments.items()
-        }
+        given: dict[str, object] = {}
+        for name, text in segments.items():
+            if not text:
+                raise invalid(f"the {name} is empty: name one, or write `,` for the empty {name}")
+            given[name] = _ESCAPES[text] if text in _ESCAPES else unquote(text, errors="strict")
         if query:
             for name, text in parse_qsl(query.decode(), keep_blank_values=True, errors="strict"):
                 if name not in self._query:

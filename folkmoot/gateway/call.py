@@ -57,18 +57,22 @@ class Call:
             raise draining(applied)
 
     async def acquire(
-        self, request: Callable[..., Awaitable[G]], wait_s: float, ttl_s: float | None
+        self, request: Callable[..., Awaitable[G]], wait_s: float, ttl_s: float | None, refusal: str
     ) -> tuple[G, Granted]:
-        """Wait for `request(timeout=wait_s)`, and lease the grant to the caller."""
+        """Wait for `request(timeout=wait_s)`, and lease the grant to the caller.
+
+        `refusal` describes the resource if the wait times out.
+        """
         client = self.client
         try:
             # Reserving the place first means that `add` cannot refuse a grant that is held.
             with client.grants.hold(), client.waiters.hold(wait_s > 0), self.interruptible():
                 grant = await request(timeout=wait_s)
-        except folkmoot.OperationTimeout as error:
+        except folkmoot.OperationTimeout:
             if self.cluster.state is not folkmoot.ConnectionState.CONNECTED:
                 raise
-            raise Problem(409, "not_granted", f"{error} (wait={wait_s:g})") from None
+            detail = f"{refusal} (wait={wait_s:g}): retry, or pass a longer `wait`"
+            raise Problem(409, "not_granted", detail) from None
         lease, validity = await self.gateway.leases.add(client, grant, ttl_s, self.received_at)
         if self.disconnected.done():  # it will never learn the ID
             await grant.put_back()

@@ -25,6 +25,11 @@ P = TypeVar("P", bound=Proxy)
 _OPEN_RESOURCES_MAX = 256
 # The cluster name must not be empty: it is what keeps a client from presenting a certificate.
 _BEARER = re.compile(r"bearer +([\w.@-]{1,100}:[!-~]{1,200})", re.ASCII | re.IGNORECASE)
+_MISSING = "send `Authorization: Bearer TOKEN`, from `folkmoot token issue`"
+_MALFORMED = (
+    "the Authorization header is malformed: expected `Bearer` and the whole token that "
+    "`folkmoot token issue` printed, which starts with the cluster's name and a colon"
+)
 _REJECTED = "the token is invalid, expired or revoked: get one with `folkmoot token issue NAME`"
 
 
@@ -83,9 +88,13 @@ class ClientPool:
 
     @property
     def is_connected(self) -> bool:
-        """Whether the cluster is reachable. Without any caller's token, that is assumed."""
-        states = {one.cluster.state for one in self._clients.values() if not one.is_closed}
-        return ConnectionState.CONNECTED in states if states else self.needs_token
+        """Whether any session is connected."""
+        return any(one.cluster.state is ConnectionState.CONNECTED for one in self._clients.values())
+
+    @property
+    def has_sessions(self) -> bool:
+        """Whether any session is connected or reconnecting."""
+        return not all(one.is_closed for one in self._clients.values())
 
     async def start(self) -> None:
         """Open the anonymous client, if any. The cluster need not be up yet."""
@@ -109,7 +118,7 @@ class ClientPool:
         if not self.needs_token:
             return self._clients[""]
         if not (match := _BEARER.fullmatch(authorization)):
-            raise unauthorized("send `Authorization: Bearer TOKEN`, from `folkmoot token issue`")
+            raise unauthorized(_MALFORMED if authorization else _MISSING)
         token = match[1]
         while (client := self._clients.get(token)) is None or client.is_closed:
             await asyncio.shield(self._verifying.get(token) or self._start_verifying(token))

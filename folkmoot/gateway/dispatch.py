@@ -15,6 +15,7 @@ import folkmoot
 from folkmoot.gateway.binding import Parameters
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, no_route, problem_of
+from folkmoot.gateway.streams import EventStream
 from folkmoot.gateway.values import dumps
 
 logger = logging.getLogger("folkmoot.gateway")
@@ -24,7 +25,11 @@ class Dispatcher:
     """A handler returns a JSON document, a `Response`, or None for status 204."""
 
     def __init__(self, routes: Iterable[BaseRoute]) -> None:
-        self._routes = [(one, Parameters(one.endpoint)) for one in routes if isinstance(one, Route)]
+        self._routes = [
+            (one, _methods(one), Parameters(one.endpoint))
+            for one in routes
+            if isinstance(one, Route)
+        ]
 
     async def respond(self, call: Call, scope: Scope) -> Response:
         """Return the response. Raises Problem or FolkmootError."""
@@ -45,12 +50,20 @@ class Dispatcher:
 
     def _find(self, method: str, path: str) -> tuple[Route, Parameters, dict[str, str]]:
         allowed: list[str] = []
-        for route, parameters in self._routes:
+        for route, methods, parameters in self._routes:
             if match := route.path_regex.match(path):
-                allowed += route.methods or ()
+                allowed += methods
                 if method in allowed:
                     return route, parameters, match.groupdict()
         raise no_route(", ".join(allowed))
+
+
+def _methods(route: Route) -> list[str]:
+    """Every GET but a stream also serves HEAD, for which uvicorn omits the body."""
+    methods = list(route.methods or ())
+    if "GET" in methods and getattr(route, "response_class", None) is not EventStream:
+        methods.append("HEAD")
+    return methods
 
 
 def _response_of(result: object) -> Response:

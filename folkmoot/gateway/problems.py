@@ -1,6 +1,7 @@
 """Errors as RFC 9457 problem documents."""
 
 import math
+import re
 from collections.abc import Mapping
 from http import HTTPStatus
 
@@ -27,6 +28,15 @@ _STATUS: dict[type, int] = {
     folkmoot.StorageFull: 507,
 }
 """The most specific class of an error decides."""
+
+_CANNOT_ENCODE = re.compile(r"(.*codec,? (bytes|json|msgpack),? cannot encode this) ")
+_CODEC_ADVICE = {
+    "bytes": 'send {"$bytes": "BASE64"}',
+    "json": "send plain JSON with valid Unicode, or use a resource with codec=msgpack",
+    "msgpack": "text must be valid Unicode, $map keys text or bytes, and integers at most 64 bits; "
+    'send a larger number like {"$float": "1e20"}',
+}
+"""Replaces the client's advice, which is about Python types and arguments."""
 
 
 class Problem(Exception):
@@ -72,6 +82,8 @@ def problem_of(error: Exception) -> Problem:
             return grant_lost(str(error))
         case folkmoot.DecodeError():  # only reads return stored values
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
+        case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
+            return invalid(f"{found[1]} value: {_CODEC_ADVICE[found[2]]}")
         case folkmoot.FolkmootError():
             status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
             applied: Applied = "unknown" if error.applied == "maybe" else error.applied

@@ -13,6 +13,10 @@ FENCE_PATTERN = r"^[0-9]{1,18}\.[0-9]{1,18}$"
 
 CodecName = Literal["msgpack", "json", "bytes"]
 Applied = Literal["yes", "no", "unknown"]
+EffectiveSettings = Annotated[
+    dict[str, float] | None,
+    Field(description="The resource's actual settings, or null if they could not be read."),
+]
 
 BigInteger = TypedDict("BigInteger", {"$int": Annotated[str, Field(pattern=r"^-?[0-9]{1,20}$")]})
 with_config(ConfigDict(extra="forbid"))(BigInteger)
@@ -59,6 +63,7 @@ class ProblemDocument(TypedDict):
     applied: Applied
     retry_after: NotRequired[float]
     operation: NotRequired[int]
+    settings: NotRequired[EffectiveSettings]
 
 
 class Written(TypedDict):

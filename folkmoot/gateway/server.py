@@ -17,6 +17,7 @@ from folkmoot import ConfigError
 from folkmoot.api.url import addresses_of
 from folkmoot.gateway.app import create_app
 from folkmoot.gateway.connection import Connection
+from folkmoot.gateway.reachability import Reachability
 from folkmoot.gateway.settings import Settings
 from folkmoot.gateway.state import Gateway
 from folkmoot.transport.address import format_address, parse_address
@@ -81,17 +82,20 @@ def _check_settings(gateway: Gateway) -> None:
     for host in settings.allowed_hosts:
         if not re.fullmatch(r"[\w.-]+", host):
             raise ConfigError(f"--allow-host is {host!r}: expected one host name, without a port")
-    if gateway.clients.needs_token:
-        # Report a bad URL or CA file now, not to the first caller.
-        addresses_of(settings.url)
-        Credentials(settings.client.tls.directory, anonymous_in="any")
+
+
+def _reachability(settings: Settings) -> Reachability:
+    """This also reports a bad URL or CA file at startup, not to the first caller."""
+    addresses = [parse_address(one) for one in addresses_of(settings.url)]
+    credentials = Credentials(settings.client.tls.directory, anonymous_in="any")
+    return Reachability(addresses, lambda: credentials.current().client)
 
 
 def _configure(gateway: Gateway) -> uvicorn.Config:
     settings = gateway.settings
     protocol: Any = partial(Connection, settings.limits)
     config = uvicorn.Config(
-        create_app(gateway),
+        create_app(gateway, _reachability(settings) if gateway.clients.needs_token else None),
         http=protocol,
         ws="none",
         lifespan="off",

@@ -5,6 +5,7 @@ import asyncio
 from folkmoot.gateway.clients import ClientPool
 from folkmoot.gateway.feeds import Feeds
 from folkmoot.gateway.leases import Leases
+from folkmoot.gateway.resource_settings import SettingsReporter
 from folkmoot.gateway.settings import Settings
 
 
@@ -17,6 +18,7 @@ class Gateway:
         """The base URL, once it is listening."""
         self.clients = ClientPool(settings)
         self.leases = Leases()
+        self.resource_settings = SettingsReporter()
         self.feeds = Feeds(settings.limits.heartbeat_s)
         self.draining = asyncio.Future[None]()
         """Done once shutdown has begun."""

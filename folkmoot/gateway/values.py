@@ -2,6 +2,7 @@
 
 import base64
 import json
+import math
 from typing import Any
 
 from folkmoot import Undecodable, UsageError
@@ -18,9 +19,16 @@ def to_json(value: object) -> Any:
     if isinstance(value, Undecodable):
         return {json_form.RAW: base64.b64encode(value.data).decode()}
     try:
-        return json_form.to_form(value)
+        return json_form.to_form(value, _survives_javascript)
     except RecursionError:
         return {"$error": "the value is nested too deeply: read it with ?codec=bytes"}
+
+
+def _survives_javascript(number: float) -> bool:
+    """JavaScript writes -0.0 as 0, and large floats below 1e21 as integers with rounded digits."""
+    if number == 0:
+        return math.copysign(1, number) > 0
+    return math.isfinite(number) and not 2**53 <= abs(number) < 1e21
 
 
 def dumps(document: object) -> bytes:

@@ -49,7 +49,7 @@ async def test_bad_requests_change_nothing(api):
         assert problem(response)[::2] == (status, "no"), response.text
         assert hint in response.json()["detail"]
     assert problem(await api.do("PUT counters/c", 1, headers={"If-Match": '"1"'}))[0] == 400
-    assert (await api.patch("values/v")).headers["allow"] == "PUT, GET, DELETE"
+    assert (await api.patch("values/v")).headers["allow"] == "PUT, GET, HEAD, DELETE"
     assert await api.cluster.resources() == []
 
 
@@ -161,7 +161,7 @@ async def test_exposure_needs_https_and_tokens_or_an_opt_out(
 def test_missing_extra_names_the_install_command(line, monkeypatch, capsys):
     monkeypatch.setitem(sys.modules, "fastapi", None)
     assert app.run(line.split()) != 0
-    assert "pip install 'folkmoot[gateway]'" in capsys.readouterr().err
+    assert "pip install '.[gateway]'` in a Folkmoot checkout" in capsys.readouterr().err
 
 
 def test_library_and_commands_do_not_import_fastapi():

@@ -19,6 +19,11 @@ async def test_python_and_http_see_the_same_values(api):
         ({"a": [1, 2.5, "é"]}, {"a": [1, 2.5, "é"]}),
         (b"\0\xff", {"$bytes": "AP8="}),
         ([2**53 + 1], [{"$int": "9007199254740993"}]),
+        # JavaScript would write these back as integers.
+        ({"a": [1e20]}, {"a": [{"$float": "1e+20"}]}),
+        (-(2.0**53), {"$float": "-9007199254740992.0"}),
+        (-0.0, {"$float": "-0.0"}),
+        ([0.0, 1e15, 1e21], [0.0, 1e15, 1e21]),
         (float("inf"), {"$float": "inf"}),
         ({b"\0": "a"}, {"$map": [[{"$bytes": "AA=="}, "a"]]}),
         ({"$int": "x"}, {"$map": [["$int", "x"]]}),
@@ -40,6 +45,7 @@ async def test_any_name_and_key_can_be_addressed(api):
         "é\n",
         "a.b",
         "../x",
+        ",",
         ",.",
         "events",
     ]
@@ -50,7 +56,7 @@ async def test_any_name_and_key_can_be_addressed(api):
     ]:
         await api.ok(f"PUT maps/{segment}/keys/{segment}", 1)
         assert await api.cluster.map(text).items() == [(text, 1)]
-    await api.ok("PUT maps/m/keys/", 1)
+    await api.ok("PUT maps/m/keys/,", 1)
     await api.ok("PUT maps/m/keys/a//b/", 1)
     assert await api.cluster.map("m").keys() == ["", "a//b/"]
 
@@ -94,15 +100,67 @@ async def test_preconditions_and_ttl(api, path):
 
 @pytest.mark.parametrize(("size", "limit"), [(1, 2), (200_000, 100)])
 async def test_pages_are_bounded_by_count_and_bytes(api, size, limit):
-    for key in ["a", "b1", "b2", "b3", "b4", "b5", "c"]:
+    for key in ["a", "b1", "b2 &é?>", "b3", "b4", "b5", "c"]:
         await api.cluster.map("m").set(key, "x" * size)
-    keys, start = [], ""
-    while start is not None:
-        page = await api.ok("GET maps/m", params={"prefix": "b", "limit": limit, "start": start})
+    keys, cursor = [], ""
+    while cursor is not None:
+        assert quote(cursor, safe="") == cursor
+        page = await api.ok("GET maps/m", params={"prefix": "b", "limit": limit, "cursor": cursor})
         assert len(page["items"]) <= 2
         keys += [item["key"] for item in page["items"]]
-        start = page["next"]
-    assert keys == ["b1", "b2", "b3", "b4", "b5"]
+        cursor = page["next"]
+    assert keys == ["b1", "b2 &é?>", "b3", "b4", "b5"]
+
+
+async def test_resync_continues_with_a_cursor(api):
+    for key in "ab":
+        await api.cluster.map("m").set(key, "x" * 200_000)
+    async with api.events("maps/m/events") as read:
+        _, first, _ = await read()
+    rest = await api.ok(f"GET maps/m?cursor={first['next']}")
+    assert [item["key"] for item in first["items"] + rest["items"]] == ["a", "b"]
+
+
+async def test_head_returns_the_headers_of_get(api):
+    assert (await api.head("maps/m/keys/k")).status_code == 404
+    written = await api.do("PUT maps/m/keys/k", 1)
+    assert (await api.head("maps/m/keys/k")).headers["etag"] == written.headers["etag"]
+    assert (await api.head("maps/m/events")).status_code == 405
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings", "other"),
+    [
+        ("semaphores", {"permits": 3}, "permits=1"),
+        ("rate-limiters", {"rate": 3, "per": 900, "burst": 3}, "rate=50&per=2"),
+    ],
+)
+async def test_conflicting_settings_are_reported(api, caplog, recwarn, kind, settings, other):
+    line = f"POST {kind}/x/acquire"
+    assert (await api.ok(line, params=settings) or {}).get("settings") == settings
+    assert "folkmoot configure" not in caplog.text
+    responses = [await api.do(f"{line}?{other}") for _ in range(3)]
+    assert [one.is_success for one in responses] == [True, True, False]
+    assert [one.json()["settings"] for one in responses] == [settings] * 3
+    assert caplog.text.count("folkmoot configure") == 1
+
+
+async def test_unreadable_settings_do_not_lose_a_grant(api, monkeypatch):
+    async def refuse(*_, **__):
+        raise folkmoot.BadCommand("settings() needs a newer release")
+
+    monkeypatch.setattr(folkmoot.Semaphore, "settings", refuse)
+    grant = await api.ok("POST semaphores/s/acquire?permits=1")
+    assert grant["settings"] is None
+    await api.ok(f"DELETE grants/{grant['id']}")
+
+
+async def test_transaction_limit_and_results(api):
+    add = {"op": "counter.add", "name": "c"}
+    assert (await api.ok("POST transactions", [add] * 100))["results"][-1] == 100
+    assert problem(await api.do("POST transactions", [add] * 101))[0] == 400
+    absent = {"op": "map.delete", "name": "m", "key": "k"}
+    assert problem(await api.do("POST transactions", [absent])) == (409, "not_done", "no")
 
 
 async def test_reads_create_nothing(api):

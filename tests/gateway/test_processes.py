@@ -98,15 +98,31 @@ def test_up_prints_working_curl_lines(flags):
             child.kill()
 
 
-@needs("curl", "jq", "node", "go")
-@pytest.mark.timeout(180)
-def test_four_languages_lose_no_update_when_leader_and_gateway_die(tmp_path):
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory):
+    tmp_path = tmp_path_factory.mktemp("examples")
     subprocess.run(["go", "build", "-o", tmp_path / "go", EXAMPLES / "increment.go"], check=True)
-    programs = [
+    return [
         ["sh", EXAMPLES / "increment.sh"],
         ["node", EXAMPLES / "increment.mjs"],
         [tmp_path / "go"],
     ]
+
+
+@needs("curl", "jq", "node", "go")
+@pytest.mark.timeout(180)
+def test_examples_stop_at_a_wrong_url(programs):
+    with process("memory://") as (_, http):
+        for program in programs:
+            command = [*program, "1", f"{http.base_url}/v1"]
+            done = subprocess.run(command, capture_output=True, text=True, timeout=10)
+            assert done.returncode == 1
+            assert "/v1/v1/" in done.stderr
+
+
+@needs("curl", "jq", "node", "go")
+@pytest.mark.timeout(180)
+def test_four_languages_lose_no_update_when_leader_and_gateway_die(programs):
     rounds = 40
 
     def in_python():

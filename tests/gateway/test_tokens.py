@@ -1,9 +1,12 @@
 """On a cluster with TLS, the caller's token decides."""
 
 import asyncio
+import os
 import shutil
+import socket
 import ssl
 import subprocess
+from pathlib import Path
 
 import anyio
 import pytest
@@ -73,6 +76,45 @@ async def test_gateway_lends_no_rights(secured, tokens):
             problem(await api.get("maps/private", headers=bearer("other" + tokens["ann"])))
             == REJECTED
         )
+
+
+async def test_malformed_token_is_not_called_missing(secured):
+    async with secured() as api:
+        detail = (await api.get("maps/open", headers=bearer("s3cret"))).json()["detail"]
+    assert "malformed" in detail
+    assert "s3cret" not in detail
+
+
+async def test_readiness_needs_a_server_but_no_token(cluster, node):
+    config = folkmoot.ClientConfig(tls=folkmoot.TlsConfig(directory=str(cluster.certificate)))
+    with socket.socket() as down, socket.create_server(("127.0.0.1", 0)) as silent:
+        down.bind(("127.0.0.1", 0))
+        wrong = ",".join(f"127.0.0.1:{one.getsockname()[1]}" for one in (down, silent))
+        for last, status in [(node.client_address, 503), (cluster.url.split("://")[1], 200)]:
+            async with running(f"folkmoot://{wrong},{last}", client=config) as api:
+                assert (await api.get(f"{api.gateway.address}/readyz")).status_code == status
+
+
+@pytest.mark.skipif(not shutil.which("node"), reason="needs node")
+@pytest.mark.parametrize("fault", ["", "lost", "stalled"])
+async def test_node_example_renews_and_aborts_on_loss(secured, tokens, fault):
+    script = Path(__file__).parents[2] / "examples" / "gateway" / "hold.mjs"
+    env = os.environ | {"TOKEN": tokens["ann"]}
+    async with secured() as api:
+        leases = api.gateway.leases._leases
+        line = ["node", script, api.gateway.address, "open/node", "20" if fault else "4"]
+        child = asyncio.create_task(anyio.run_process(line, env=env, check=False))
+        await until(lambda: leases)
+        [lease] = leases.values()
+        if fault == "lost":
+            lease.ended.set()
+        if fault == "stalled":
+            async with lease.busy:  # renewals hang, and fenced writes still succeed
+                await child
+        done = await child
+    assert done.returncode == bool(fault), done.stderr
+    assert (b"deadline" in done.stderr) == (fault == "stalled")
+    assert (b"step 4" in done.stdout) == (not fault)
 
 
 async def test_grants_and_quotas_belong_to_a_token(secured, tokens):

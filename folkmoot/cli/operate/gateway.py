@@ -91,12 +91,13 @@ def prepare_process() -> None:
     require_posix("the gateway")
     for package in ("fastapi", "uvicorn", "httptools"):
         if find_spec(package) is None:
-            raise UsageError(f"the gateway needs {package}: pip install 'folkmoot[gateway]'")
+            remedy = "run `pip install '.[gateway]'` in a Folkmoot checkout"
+            raise UsageError(f"the gateway needs {package}: {remedy}")
 
     from folkmoot.transport.descriptors import raise_limit
 
     raise_limit()
-    # Callers cause these by passing different settings, and Python stores each distinct warning.
+    # The gateway reports conflicting settings itself. Python would store each distinct warning.
     warnings.filterwarnings("ignore", r"\w+ .* (exists:|is already open with) ", UserWarning)
 
 

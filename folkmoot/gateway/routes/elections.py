@@ -51,7 +51,7 @@ async def campaign(
     """Become the leader. The optional body is the value to publish, such as an address."""
     election = call.cluster.election(name, codec=codec)
     request = partial(election.acquire, value=from_json(body), priority=priority)
-    _, granted = await call.acquire(request, wait, ttl)
+    _, granted = await call.acquire(request, wait, ttl, f"election {name!r} has another leader")
     return granted
 
 

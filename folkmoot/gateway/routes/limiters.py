@@ -4,13 +4,16 @@ from contextlib import suppress
 from typing import Annotated
 
 from fastapi import Query
+from typing_extensions import TypedDict
 
 import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
     Count,
+    EffectiveSettings,
     Name,
     Wait,
 )
@@ -18,7 +21,13 @@ from folkmoot.gateway.schemas import (
 router = router_for("rate-limiters")
 
 
-@router.post("/{name}/acquire", status_code=204)
+class Allowed(TypedDict):
+    """`settings` has the limiter's actual `rate`, `per` and `burst`."""
+
+    settings: EffectiveSettings
+
+
+@router.post("/{name}/acquire")
 async def acquire_rate(
     call: Caller,
     name: Name,
@@ -27,9 +36,16 @@ async def acquire_rate(
     burst: Annotated[int | None, Query(ge=1, le=1 << 30)] = None,
     count: Count = 1,
     wait: Wait = 0,
-) -> None:
+) -> Allowed:
     """Take `count` permits, or fail with 429. A new limiter allows `rate` every `per` seconds."""
     limiter = call.cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
+    _, settings = await call.gateway.resource_settings.after(
+        _acquire(call, limiter, count, wait), limiter, rate=rate, per=per, burst=burst
+    )
+    return {"settings": settings}
+
+
+async def _acquire(call: Call, limiter: folkmoot.RateLimiter, count: int, wait: float) -> None:
     try:
         await limiter.acquire_nowait(count)
         return
@@ -48,5 +64,5 @@ async def acquire_rate(
         ):
             await limiter.acquire(count, timeout=wait)
             return
-    detail = f"rate limiter {name!r} has too few permits: retry in {delay_s:g} s"
+    detail = f"rate limiter {limiter.name!r} has too few permits: retry in {delay_s:g} s"
     raise Problem(429, "rate_limited", detail, retry_after=delay_s)

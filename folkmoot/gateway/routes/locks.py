@@ -10,6 +10,7 @@ from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import (
     Count,
+    EffectiveSettings,
     Granted,
     GrantTtl,
     Name,
@@ -46,13 +47,19 @@ class SemaphoreState(TypedDict):
     waiting: int
 
 
+class GrantedPermits(Granted):
+    """A grant. `settings` has the semaphore's actual `permits`."""
+
+    settings: EffectiveSettings
+
+
 @locks.post("/{name}/acquire")
 async def acquire_lock(
     call: Caller, name: Name, wait: Wait = 0, ttl: GrantTtl = None, label: Label = ""
 ) -> Granted:
     """Acquire a lock. Waiters are served in order."""
     request = partial(call.cluster.lock(name).acquire, label=label)
-    _, granted = await call.acquire(request, wait, ttl)
+    _, granted = await call.acquire(request, wait, ttl, f"lock {name!r} is held")
     return granted
 
 
@@ -72,11 +79,15 @@ async def acquire_permits(
     wait: Wait = 0,
     ttl: GrantTtl = None,
     label: Label = "",
-) -> Granted:
+) -> GrantedPermits:
     """Acquire `count` permits. `permits` is the size of the semaphore, if this creates it."""
-    request = partial(call.cluster.semaphore(name, permits=permits).acquire, count, label=label)
-    _, granted = await call.acquire(request, wait, ttl)
-    return granted
+    semaphore = call.cluster.semaphore(name, permits=permits)
+    request = partial(semaphore.acquire, count, label=label)
+    acquisition = call.acquire(request, wait, ttl, f"semaphore {name!r} has too few free permits")
+    (_, granted), settings = await call.gateway.resource_settings.after(
+        acquisition, semaphore, permits=permits
+    )
+    return {**granted, "settings": settings}
 
 
 @semaphores.get("/{name}")

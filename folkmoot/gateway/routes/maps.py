@@ -1,5 +1,6 @@
 """Maps and values. A version is an ETag."""
 
+import base64
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -12,7 +13,7 @@ import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.feeds import Data, Source
-from folkmoot.gateway.problems import Problem
+from folkmoot.gateway.problems import Problem, invalid
 from folkmoot.gateway.schemas import (
     Codec,
     Expiry,
@@ -30,7 +31,9 @@ from folkmoot.gateway.values import from_json, to_json
 maps = router_for("maps")
 values = router_for("values")
 
-Key = Annotated[str, Path(description="The key, percent-encoded. Slashes may stay as they are.")]
+Key = Annotated[
+    str, Path(description="The key, percent-encoded. Slashes may stay. `,` is the empty key.")
+]
 IfMatch = Annotated[
     str | None,
     Header(pattern=r'^(\*|"[1-9][0-9]{0,17}"|[1-9][0-9]{0,17})$', description="One ETag, or `*`."),
@@ -57,7 +60,7 @@ class Item(TypedDict):
 
 
 class Page(TypedDict):
-    """Items in key order. Unless `next` is null, pass it as `start` to continue."""
+    """Items in key order. Unless `next` is null, pass it as `cursor` to continue."""
 
     items: list[Item]
     next: str | None
@@ -113,12 +116,12 @@ async def list_keys(
     call: Caller,
     name: Name,
     prefix: str = "",
-    start: str = "",
+    cursor: Annotated[str, Query(description="The `next` of the previous page.")] = "",
     limit: Annotated[int, Query(ge=1, le=PAGE_KEYS_MAX)] = 100,
     codec: Codec = None,
 ) -> Page:
     """Read one page of keys and values. Large values make it shorter than `limit`."""
-    return await _page(call.cluster.map(name, codec=codec), prefix, start, limit)
+    return await _page(call.cluster.map(name, codec=codec), prefix, _start_of(cursor), limit)
 
 
 @maps.get("/{name}/events", response_class=EventStream)
@@ -239,7 +242,21 @@ def _entry(call: Call, entry: folkmoot.Entry[Any], if_none_match: str | None) ->
 
 async def _page(proxy: folkmoot.Map[Any], prefix: str, start: str, limit: int) -> Page:
     page = await proxy.page(prefix=prefix, start=start, limit=limit)
-    return {"items": _items(page.items), "next": page.next, "revision": page.revision}
+    cursor = None if page.next is None else _cursor_of(page.next)
+    return {"items": _items(page.items), "next": cursor, "revision": page.revision}
+
+
+def _cursor_of(start: str) -> str:
+    """Encode a position. It ends in NUL, which shells and URL parsers drop."""
+    return base64.urlsafe_b64encode(start.encode()).decode().rstrip("=")
+
+
+def _start_of(cursor: str) -> str:
+    with suppress(ValueError):
+        start = base64.urlsafe_b64decode(cursor + "==").decode()
+        if _cursor_of(start) == cursor:
+            return start
+    raise invalid(f"cursor is {cursor!r:.60}: pass a page's `next`, and stop when that is null")
 
 
 def _items(found: dict[str, Any]) -> list[Item]:

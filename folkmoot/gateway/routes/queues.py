@@ -71,7 +71,7 @@ async def take_item(
 ) -> Claimed:
     """Claim the next item."""
     queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
-    task, granted = await call.acquire(queue.obtain, wait, ttl)
+    task, granted = await call.acquire(queue.obtain, wait, ttl, f"queue {name!r} has no item ready")
     return {**granted, "item": task.id, "attempt": task.attempt, "value": to_json(task.value)}
 
 

@@ -293,7 +293,7 @@ class Values(Generic[V]):
             return {key: self._convert(one, source, codec) for key, one in argument.items()}
         if type(argument) is not bytes:
             return argument
-        where = self._where.removesuffix(", key")
+        where = self._at("")
         try:
             data = self._codecs[codec].encode(self._codecs[source].decode(argument))
         except Exception as error:
@@ -309,7 +309,7 @@ class Values(Generic[V]):
         return data
 
     def _at(self, key: str) -> str:
-        return f"{self._where} {key!r}" if key else self._where
+        return f"{self._where} {key!r}" if key else self._where.removesuffix(", key")
 
     def __repr__(self) -> str:
         return f"<values of {self.name}>"

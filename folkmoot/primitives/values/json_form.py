@@ -28,21 +28,23 @@ RAW = "$raw"
 _EXACT_INT_MAX = (1 << 53) - 1
 
 
-def to_form(value: object) -> Any:
-    """Return plain data as data that strict JSON can carry."""
+def to_form(value: object, is_safe: Callable[[float], bool] = math.isfinite) -> Any:
+    """Return plain data as data that strict JSON can carry. Floats get a tag unless `is_safe`."""
     if isinstance(value, bytes):
         return {"$bytes": base64.b64encode(value).decode()}
     if isinstance(value, int) and abs(value) > _EXACT_INT_MAX:
         return {"$int": str(value)}
-    if isinstance(value, float) and not math.isfinite(value):
+    if isinstance(value, float) and not is_safe(value):
         return {"$float": str(value)}
     if isinstance(value, list | tuple):
-        return [to_form(item) for item in value]
+        return [to_form(item, is_safe) for item in value]
     if not isinstance(value, dict):
         return value
     if _tag(value) is None and all(isinstance(key, str) for key in value):
-        return {key: to_form(item) for key, item in value.items()}
-    return {"$map": [[to_form(key), to_form(item)] for key, item in value.items()]}
+        return {key: to_form(item, is_safe) for key, item in value.items()}
+    return {
+        "$map": [[to_form(key, is_safe), to_form(item, is_safe)] for key, item in value.items()]
+    }
 
 
 def from_form(form: object) -> Any:

@@ -1,0 +1,53 @@
+"""Reports a resource's actual settings, which can differ from those that a caller passed.
+
+A difference is not an error, because `folkmoot configure` must not break running callers.
+"""
+
+import logging
+from collections.abc import Awaitable
+from typing import TypeVar
+
+import folkmoot
+from folkmoot.gateway.problems import Problem
+from folkmoot.gateway.schemas import EffectiveSettings
+
+T = TypeVar("T")
+_Resource = folkmoot.Semaphore | folkmoot.RateLimiter
+
+logger = logging.getLogger("folkmoot.gateway")
+
+_READ_S = 0.5
+_LOGGED_MAX = 1024
+
+
+class SettingsReporter:
+    """Reads settings for responses, and logs the first conflict of each resource."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    async def after(
+        self, acquisition: Awaitable[T], resource: _Resource, **requested: float | None
+    ) -> tuple[T, EffectiveSettings]:
+        """Return an acquisition's result and the settings. A refusal carries them too."""
+        try:
+            result = await acquisition
+        except Problem as problem:
+            if problem.status < 500:
+                problem.document["settings"] = await self._read(resource, requested)
+            raise
+        return result, await self._read(resource, requested)
+
+    async def _read(
+        self, resource: _Resource, requested: dict[str, float | None]
+    ) -> EffectiveSettings:
+        try:
+            actual = await resource.settings(consistency="sequential", timeout=_READ_S)
+        except folkmoot.FolkmootError:
+            return None  # the caller must still learn that it has the permits
+        ignored = {key: one for key, one in requested.items() if one not in (None, actual[key])}
+        if ignored and resource.name not in self._logged and len(self._logged) < _LOGGED_MAX:
+            self._logged.add(resource.name)
+            text = "%r has %s, so a caller's %s is ignored: change it with `folkmoot configure`"
+            logger.warning(text, resource.name, actual, ignored)
+        return actual
