@@ -98,6 +98,9 @@ class SnapshotSender:
         self._tell = tell
         self._sendings: dict[NodeId, Sending] = {}
         self._overtaken: set[NodeId] = set()
+        self._unanswered_since: dict[NodeId, float] = {}
+        """For offers that are being replaced. A new offer must not restart the timeout, or frequent
+        compactions would keep the files pinned forever."""
         self._rests_until = -math.inf
         self._is_opening = False
         self._opened: ArchiveReader | None = None
@@ -148,6 +151,8 @@ class SnapshotSender:
             self._offer(peer, now)
         awaited = self._raft.followers_awaited()
         self._overtaken.intersection_update(below)
+        for peer in self._unanswered_since.keys() - below:
+            del self._unanswered_since[peer]
         for peer, one in self._sendings.items():
             one.reader.is_urgent = is_disk_low or peer in awaited or peer in self._overtaken
         if self._opened is not None and not below:
@@ -204,13 +209,15 @@ class SnapshotSender:
         if one is not None and one.reader.index < log_start:
             self._drop(peer)  # the log does not go on from there any more
             self._overtaken.add(peer)
+            if not one.has_begun:
+                self._unanswered_since[peer] = one.heard_at
             self._tell(SnapshotOvertaken(peer, one.received_bytes, one.reader.size_bytes))
             one = None
         if one is None:
             reader = self._reader(log_start)
             if reader is None:
                 return
-            one = self._sendings[peer] = Sending(reader, now)
+            one = self._sendings[peer] = Sending(reader, self._unanswered_since.pop(peer, now))
         if now >= max(one.offered_at, one.asked_at) + OFFER_S:
             one.offered_at = now
             self._send(peer, Offer(self._raft.term, log_start, one.reader.archive.encoded))

@@ -233,3 +233,18 @@ def test_the_rate_limit_is_lifted_on_a_low_disk_and_for_an_overtaken_transfer() 
     leader.raft.below.add(peer)
     leader.turns(3.0)
     assert not sendings[peer].reader.is_urgent
+
+
+@pytest.mark.parametrize("has_asked", [False, True])
+def test_replacing_an_unanswered_offer_does_not_keep_the_files_pinned(has_asked: bool) -> None:
+    leader = Leader(TWO)
+    leader.turns(1.0)
+    for now in (4.0, 7.0, 10.0):
+        if has_asked:
+            leader.ask(TWO, 0, now)
+        leader.raft.log.start_index = leader.index = leader.index + 100
+        leader.turns(now)
+    leader.turns(1.0 + SILENCE_S)
+    assert bool(leader.open) is has_asked
+    leader.turns(1.0 + SILENCE_S + REST_S)
+    assert leader.open
