@@ -37,6 +37,8 @@ _THROTTLE_S = 8
 """Throttled commands would use their space in this long. The rate falls as the space shrinks."""
 _RESCUE_S = 32
 """The same for the space held for a compaction, once that has turned out not to fit."""
+_QUORUM_S = 2
+"""The same for the space that a paused follower can spare while the quorum depends on it."""
 _SEGMENT_S = 1024
 """At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
 
@@ -123,6 +125,8 @@ class DiskBudget(Reserve):
         self.compaction = CompactionEstimate(config)
         self._config = config
         self._headroom_bytes = 0
+        self._quorum_bytes = 0
+        """Log that a paused follower can still accept and compact."""
         self._has_warned = False
         self.must_compact_now = False
         """A late compaction still fits, with the segment that it seals, but soon would not."""
@@ -158,6 +162,7 @@ class DiskBudget(Reserve):
         events = self._update(usable_bytes)
         self._was_reclaimed, self._observed_backlog_bytes = False, self.compaction.backlog_bytes
         self.must_compact_now = is_urgent = False
+        self._quorum_bytes = 0
         if self.shortage is not None and self.shortage.is_spent:
             space = DiskSpace(self._config, free_bytes - unacked_bytes)
             slack_bytes = space.spare_bytes - needed_bytes
@@ -167,6 +172,9 @@ class DiskBudget(Reserve):
             self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
             is_urgent = self.compaction.backlog_bytes > 0 and slack_bytes < self._margin_bytes
             self.must_compact_now = is_urgent and slack_bytes >= self._config.segment_bytes
+            # New log may allocate a segment, and is stored twice during its compaction.
+            left_bytes = slack_bytes - max(self.compaction.normal_log_bytes, 0)
+            self._quorum_bytes = min(left_bytes // 2, left_bytes - self._config.segment_bytes)
         self.must_pause_appends = self.awaits_trim or (
             is_urgent and (is_compacting or is_replaying)
         )
@@ -206,6 +214,13 @@ class DiskBudget(Reserve):
     def trimmed(self) -> None:
         """Note that the removal which `awaits_trim` asks for is complete."""
         self.awaits_trim, self._was_reclaimed = False, True
+
+    def admit_for_quorum(self, size_bytes: int, waited_s: float) -> bool:
+        """Take space for an append that a pause has kept uncommitted for `waited_s`, if it fits."""
+        if size_bytes > self._quorum_bytes * min(waited_s / _QUORUM_S, 1):
+            return False
+        self._quorum_bytes -= size_bytes
+        return True
 
     def is_throttling(self, leader: Shortage | None) -> bool:
         """Return whether a leader with this shortage, and the same settings, throttles commands."""

@@ -202,3 +202,22 @@ def test_a_low_follower_helps_to_commit_the_log_that_it_recovered(backlog):
     follower.start()
     put(world, ["hot"])
     world.settle()
+
+
+def test_a_paused_follower_keeps_the_quorum_while_its_compaction_fits(backlog):
+    world, follower = backlog
+    leave_free(follower, int(8.8 * SEGMENT))
+    follower.start()
+    follower.desk.holds_compactions = True
+    world.run(2)
+    assert follower.replica.reserves.disk.must_pause_appends
+    next(one for one in world.up if one not in (follower, world.leader)).kill()
+    began = world.now
+    put(world, ["first"])
+    assert world.now - began < 1
+    with pytest.raises(AssertionError, match="did not come to hold"):
+        put(world, range(100, 120))
+    store = follower.desk.store
+    assert store.space().spare_bytes >= store.log_bytes_after(store.compaction.index)
+    follower.desk.holds_compactions = False
+    world.settle()

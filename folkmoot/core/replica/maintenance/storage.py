@@ -55,6 +55,8 @@ class StorageMaintenance:
         self._replay_index = local.raft.last_index
         """The end of the recovered log, as far as it can be applied without further entries."""
         self._measured_phase = self._phase
+        self._stalled_index, self._stalled_at = -1, 0.0
+        """The log's end when a pause last held up a commit, and when that began."""
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
@@ -104,6 +106,7 @@ class StorageMaintenance:
 
         The leader repeats a dropped append after a heartbeat. If the leader is throttled and the
         quorum may depend on this server, a pause would save little space and stop all keep-alives.
+        Under any other leader, appends that stay uncommitted pass as the budget allows.
         """
         if not isinstance(message, Append):
             return False
@@ -113,8 +116,15 @@ class StorageMaintenance:
             return False
         if all(group.kind != Kind.COMMANDS for one in message.batches for group in one.groups):
             return False  # keep-alives take little space, and clients here wait for them
-        may_be_needed = message.commit_index <= last_index
-        return not (may_be_needed and self._reserves.disk.is_throttling(self.shortage(now)))
+        if message.commit_index > last_index:
+            return True  # the others form a quorum
+        disk = self._reserves.disk
+        if disk.is_throttling(self.shortage(now)):
+            return False
+        if self._stalled_index != last_index:
+            self._stalled_index, self._stalled_at = last_index, now
+        size_bytes = sum(len(one.data) for one in message.batches)
+        return not disk.admit_for_quorum(size_bytes, now - self._stalled_at)
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""
