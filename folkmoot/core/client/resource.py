@@ -321,7 +321,7 @@ class ReadCall(Awaited, Query):
         level: Consistency,
         at_least: int,
     ):
-        super().__init__(resource.target, name, args, level, at_least)
+        Query.__init__(self, resource.target, name, args, level, at_least)  # super() is slower
         resource.target.codec.pending = None  # a value was encoded only for this read
         self._client = client = resource.client
         if client.recorder is not None:
@@ -571,7 +571,8 @@ class ResourceHandle:
         """
         if self.target.deleted:
             raise self._deleted()
-        at_least = integer(at_least, "at_least", 0)
+        if type(at_least) is not int or at_least:
+            at_least = integer(at_least, "at_least", 0)
         timeout_s = self.client.default_timeout_s if timeout is None else seconds(timeout)
         name = name_of(operation, "query", self.machine)
         if type(consistency) is not Consistency:

@@ -13,6 +13,8 @@ that one is applied. What was sent between does no harm: it only makes the read 
 
 from __future__ import annotations
 
+from collections import defaultdict
+
 import attrs
 
 from folkmoot.core.config import LimitsConfig
@@ -42,7 +44,7 @@ class Query(SentOperation):
         consistency: Consistency,
         at_least: int = 0,
     ) -> None:
-        super().__init__(target, name, args)
+        SentOperation.__init__(self, target, name, args)  # super() is slower
         self.consistency = consistency
         self.at_least = at_least
         self.asks_codec = False
@@ -53,7 +55,7 @@ class Query(SentOperation):
 
     def head(self) -> bytes:
         """What goes before `body`."""
-        self.asks_codec = self.target.codec.is_supported and not self.target.known
+        self.asks_codec = not self.target.known and self.target.codec.is_supported
         self.resource_id = self.target.id
         return self.target.head(fenced=False)
 
@@ -106,10 +108,10 @@ class Reads:
         """Build READ frames of what may be asked now, as far as the limit on frames reaches."""
         if not self.queued or not self._has_room(0):
             return []
-        groups: dict[tuple[Consistency, int], list[Query]] = {}
+        groups: dict[tuple[Consistency, int], list[Query]] = defaultdict(list)
         for query in self.queued.values():
             if query.after <= commands_sent:
-                groups.setdefault((query.consistency, query.at_least), []).append(query)
+                groups[query.consistency, query.at_least].append(query)
         frames: list[bytes] = []
         for (consistency, at_least), queries in groups.items():
             after = 0
@@ -142,13 +144,13 @@ class Reads:
 
     def _chunks(self, queries: list[Query]) -> list[list[Query]]:
         chunks: list[list[Query]] = []
-        size_bytes = self.frame_bytes
+        size_bytes = places = 0
         for query in queries:
             length = len(query.body) + len(query.target.head(fenced=False)) + query.surplus
-            is_full = bool(chunks) and len(chunks[-1]) >= self.frame_operations
-            if is_full or size_bytes + length > self.frame_bytes:
+            if not places or size_bytes + length > self.frame_bytes:
                 chunks.append([])
-                size_bytes = 0
+                size_bytes, places = 0, self.frame_operations
+            places -= 1
             size_bytes += length
             chunks[-1].append(query)
         return chunks
