@@ -4,7 +4,6 @@ FastAPI declares and documents these routes, but its middleware is bypassed. It 
 much as the rest of a write, and its tracing would record grant IDs.
 """
 
-import logging
 from collections.abc import Iterable
 
 from starlette.responses import Response
@@ -12,13 +11,14 @@ from starlette.routing import BaseRoute, Route
 from starlette.types import Scope
 
 import folkmoot
+from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway.binding import Parameters
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, no_route, problem_of
 from folkmoot.gateway.streams import EventStream
 from folkmoot.gateway.values import dumps
 
-logger = logging.getLogger("folkmoot.gateway")
+logger = loggers.gateway
 
 
 class Dispatcher:

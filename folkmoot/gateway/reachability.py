@@ -2,11 +2,12 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from ssl import SSLContext  # noqa: TID251 - only for an annotation
 
 import anyio
+
+from folkmoot.transport.credentials import Credentials
 
 _TIMEOUT_S = 0.8
 """Shorter than the default timeout of a Kubernetes probe."""
@@ -16,11 +17,9 @@ _CACHE_S = 2.0
 class Reachability:
     """Tries a TLS handshake with every server. Callers share one recent result."""
 
-    def __init__(
-        self, addresses: Sequence[tuple[str, int]], context: Callable[[], SSLContext]
-    ) -> None:
+    def __init__(self, addresses: Sequence[tuple[str, int]], credentials: Credentials) -> None:
         self._addresses = addresses
-        self._context = context
+        self._credentials = credentials
         self._checking = asyncio.Lock()
         self._is_reachable = False
         self._expires_at = 0.0
@@ -37,6 +36,7 @@ class Reachability:
 
     async def _connect(self, host: str, port: int) -> None:
         with anyio.move_on_after(_TIMEOUT_S), suppress(OSError, UnicodeError):
-            _, writer = await asyncio.open_connection(host, port, ssl=self._context())
+            context = self._credentials.current().client
+            _, writer = await asyncio.open_connection(host, port, ssl=context)
             self._is_reachable = True
             writer.transport.abort()

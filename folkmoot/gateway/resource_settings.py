@@ -3,18 +3,18 @@
 A difference is not an error, because `folkmoot configure` must not break running callers.
 """
 
-import logging
 from collections.abc import Awaitable
 from typing import TypeVar
 
 import folkmoot
+from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import EffectiveSettings
 
 T = TypeVar("T")
 _Resource = folkmoot.Semaphore | folkmoot.RateLimiter
 
-logger = logging.getLogger("folkmoot.gateway")
+logger = loggers.gateway
 
 _READ_S = 0.5
 _LOGGED_MAX = 1024

@@ -2,7 +2,6 @@
 
 import asyncio
 import ipaddress
-import logging
 import re
 import socket
 from collections.abc import AsyncIterator
@@ -15,6 +14,7 @@ import uvicorn
 
 from folkmoot import ConfigError
 from folkmoot.api.url import addresses_of
+from folkmoot.core.diagnostics import loggers
 from folkmoot.gateway.app import create_app
 from folkmoot.gateway.connection import Connection
 from folkmoot.gateway.reachability import Reachability
@@ -23,7 +23,7 @@ from folkmoot.gateway.state import Gateway
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.transport.credentials import Credentials, HttpsCertificate
 
-logger = logging.getLogger("folkmoot.gateway")
+logger = loggers.gateway
 
 _FINISH_S = 2
 """How long requests in flight get at shutdown, both before and after the sessions close."""
@@ -88,7 +88,7 @@ def _reachability(settings: Settings) -> Reachability:
     """This also reports a bad URL or CA file at startup, not to the first caller."""
     addresses = [parse_address(one) for one in addresses_of(settings.url)]
     credentials = Credentials(settings.client.tls.directory, anonymous_in="any")
-    return Reachability(addresses, lambda: credentials.current().client)
+    return Reachability(addresses, credentials)
 
 
 def _configure(gateway: Gateway) -> uvicorn.Config:

@@ -8,8 +8,9 @@ import logging
 
 general = logging.getLogger("folkmoot")
 client = logging.getLogger("folkmoot.client")
+gateway = logging.getLogger("folkmoot.gateway")
 progress = logging.getLogger("folkmoot.progress")
 server = logging.getLogger("folkmoot.server")
 transport = logging.getLogger("folkmoot.transport")
-ALL = (general, client, progress, server, transport)
+ALL = (general, client, gateway, progress, server, transport)
 event_loop = logging.getLogger("asyncio")
