@@ -97,4 +97,4 @@ def test_a_planted_bug_is_noticed(
     monkeypatch.setattr(owner, name, planted)
     plan = attrs.evolve(BUSY, steps=(step,), mishaps=(mishap,))
     with pytest.raises(Wrong, match=noticed):
-        [run(seed, plan) for seed in range(20)]
+        [run(seed, plan) for seed in range(2, 22)]
