@@ -79,6 +79,21 @@ async def write_when_there_is_room(users: folkmoot.Map[Any], number: int) -> Non
                 return
 
 
+async def fill_with_live_data(users: folkmoot.Map[Any], count: int) -> int:
+    """Write until compacting the log makes no more room. Return the number of keys."""
+    while True:
+        await anyio.sleep(compacting.ROOM_S + compacting.TRIM_S)
+        reached, _ = await write_until_refused(users, count)
+        if reached == count:
+            return count
+        count = reached
+
+
+def stored_bytes(node: Node) -> int:
+    storage = node.status()["storage"]
+    return storage["snapshot_bytes"] + storage["size_bytes"]
+
+
 async def check_all_there(users: folkmoot.Map[Any], count: int, *, deleted: str) -> None:
     """Every acknowledged write is there, and nothing that was refused."""
     expected = {f"user-{number}" for number in range(count)} - {deleted}
@@ -256,15 +271,19 @@ async def test_what_is_deleted_becomes_room() -> None:
         url = f"folkmoot://{node.client_address}"
         async with folkmoot.open(url, config=QUICK) as cluster:
             users = cluster.map("users")
-            for _ in range(3):
+            for is_last in (False, False, True):
                 count, _ = await write_until_refused(users)
+                if is_last:  # otherwise an earlier compaction may end the shortage first
+                    count = await fill_with_live_data(users, count)
                 assert await users.size() == count
                 await users.clear()
                 await write_when_there_is_room(users, 0)
             assert await users.keys() == ["user-0"]
             storage = node.status()["storage"]
             assert storage["counters"]["compactions"] >= 3
-            assert storage["snapshot_bytes"] + storage["size_bytes"] < files.capacity_bytes // 4
+            with anyio.fail_after(5):  # writes resume while the last files are being rewritten
+                while stored_bytes(node) >= files.capacity_bytes // 4:  # noqa: ASYNC110
+                    await anyio.sleep(0.02)
 
 
 @pytest.mark.usefixtures("prompt_compactions")
