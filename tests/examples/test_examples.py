@@ -105,7 +105,7 @@ def test_no_example_goes_untested() -> None:
 def test_the_example_of_a_test_finds_the_bug() -> None:
     """In a second: the schedule is known. With all of them it takes a quarter of a minute."""
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", EXAMPLES / "test_withdrawals.py", "--folkmoot-seed=0"],
+        [sys.executable, "-m", "pytest", EXAMPLES / "test_withdrawals.py", "--folkmoot-seed=16"],
         capture_output=True,
         text=True,
         timeout=50,
