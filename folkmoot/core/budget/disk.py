@@ -38,7 +38,7 @@ _THROTTLE_S = 8
 _RESCUE_S = 32
 """The same for the space held for a compaction, once that has turned out not to fit."""
 _QUORUM_S = 2
-"""The same for the space that a paused follower can spare while the quorum depends on it."""
+"""A paused follower that the quorum needs spreads its spare space over this many seconds."""
 _SEGMENT_S = 1024
 """At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
 
