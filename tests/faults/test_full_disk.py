@@ -79,16 +79,6 @@ async def write_when_there_is_room(users: folkmoot.Map[Any], number: int) -> Non
                 return
 
 
-async def fill_with_live_data(users: folkmoot.Map[Any], count: int) -> int:
-    """Write until compacting the log makes no more room. Return the number of keys."""
-    while True:
-        await anyio.sleep(compacting.ROOM_S + compacting.TRIM_S)
-        reached, _ = await write_until_refused(users, count)
-        if reached == count:
-            return count
-        count = reached
-
-
 def stored_bytes(node: Node) -> int:
     storage = node.status()["storage"]
     return storage["snapshot_bytes"] + storage["size_bytes"]
@@ -271,10 +261,8 @@ async def test_what_is_deleted_becomes_room() -> None:
         url = f"folkmoot://{node.client_address}"
         async with folkmoot.open(url, config=QUICK) as cluster:
             users = cluster.map("users")
-            for is_last in (False, False, True):
+            for _ in range(3):
                 count, _ = await write_until_refused(users)
-                if is_last:  # otherwise an earlier compaction may end the shortage first
-                    count = await fill_with_live_data(users, count)
                 assert await users.size() == count
                 await users.clear()
                 await write_when_there_is_room(users, 0)

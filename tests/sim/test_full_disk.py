@@ -86,3 +86,8 @@ def test_a_paused_follower_still_acknowledges_keep_alives():
 @pytest.mark.parametrize("seed", [7068, 7206])
 def test_deletes_rescue_a_leader_whose_compaction_does_not_fit(seed):
     assert simulate(Options.draw(seed, changes="small-disks")).counts["compactions installed"]
+
+
+@pytest.mark.slow
+def test_a_failed_freeze_does_not_let_a_lagging_follower_fill_its_disk():
+    assert simulate(Options.draw(11576, changes="small-disks")).counts["resources broken"]

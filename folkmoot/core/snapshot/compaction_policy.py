@@ -130,6 +130,8 @@ class CompactionPolicy:
         self._room_at = 0.0
         self._is_catching_up = False
         """A follower is receiving a snapshot, or the log that was written during the transfer."""
+        self._was_low = False
+        """The disk was low at or after the last check for deleted data, so another is due."""
         self._is_making_room = False
         """A compaction was begun since the disk became low."""
         self._may_be_unclean = False
@@ -221,11 +223,16 @@ class CompactionPolicy:
         return (self._retry_at is not None or self._cannot_roll) and not self.is_stopped
 
     @property
+    def has_reached_threshold(self) -> bool:
+        """Whether enough log for a compaction was applied since the last freeze."""
+        return self._applied_bytes >= self._threshold
+
+    @property
     def is_due(self) -> bool:
         """Whether the state is to be frozen at the next boundary."""
         if self._is_running or self.is_stopped or self.is_held:
             return False
-        return self._applied_bytes >= self._threshold or self._wanted > self.index
+        return self.has_reached_threshold or self._wanted > self.index
 
     def look(self) -> None:
         """Freeze the state if it stands at a boundary. Called between two batches."""
@@ -304,7 +311,7 @@ class CompactionPolicy:
 
     def wants_tick(self, now: float) -> bool:
         """Whether `tick` has anything to do while the disk is not low."""
-        return now >= self._trim_at or self._retry_at is not None or self._is_making_room
+        return now >= self._trim_at or self._retry_at is not None or self._was_low
 
     def tick(self, now: float, *, sending: int | None) -> None:
         """Give log up that is not needed, and have room made where the disk is low.
@@ -314,10 +321,12 @@ class CompactionPolicy:
         if self.is_stopped:
             return
         is_low = self._budget.shortage is not None
-        if not is_low:
-            self._is_making_room = False
-        elif now >= self._room_at and not self._is_running:
-            self._room_at = now + ROOM_S
+        self._was_low |= is_low
+        self._is_making_room &= is_low
+        if now >= self._room_check_at:
+            self._was_low = is_low
+            if is_low:
+                self._room_at = now + ROOM_S
             self._make_room()
         if self._retry_at is not None and now >= self._retry_at:
             self._try_again(now)
@@ -331,6 +340,10 @@ class CompactionPolicy:
             self._clean()
         if self._minimize_until is not None and now >= self._minimize_until:
             self._minimize_until = None
+
+    @property
+    def _room_check_at(self) -> float:
+        return self._room_at if self._was_low and not self._is_running else math.inf
 
     def _trim(self, now: float, *, sending: int | None) -> None:
         start = self._raft.log.start_index
@@ -367,19 +380,18 @@ class CompactionPolicy:
             self._hand_over(handed)
 
     def _make_room(self) -> None:
-        """Have what is dead become room: commands are refused, so nothing else fills a segment.
+        """Request a compaction: while writes are rejected, no segment fills to trigger one.
 
-        Once as the disk becomes low, and then whenever more has died. A compaction that was left
-        for want of room gives way to one that has less to keep. Only where there is room for the
-        segment that the log goes on in meanwhile, twice over: a disk that has none would stop the
-        server, which it was to be spared.
+        One runs when the disk becomes low, and others whenever more data was deleted. The last
+        check follows the end of the shortage. A new compaction replaces one that did not fit, as
+        it has less to keep. None starts without space for two segments of log.
         """
         has_shrunk = self._multiplexer.anything_died or self._estimate.was_acknowledged(
             self._kept_bytes
         )
-        is_worth_it = has_shrunk or not self._is_making_room
-        if is_worth_it and self._budget.can_compact and self._applied_bytes:
-            self._is_making_room = True
+        is_first = self._was_low and not self._is_making_room
+        if (has_shrunk or is_first) and self._budget.can_compact and self._applied_bytes:
+            self._is_making_room = self._was_low
             self._retry_at = None
             self.want(self._multiplexer.index)
 
@@ -401,7 +413,7 @@ class CompactionPolicy:
         if self.is_stopped:
             return math.inf
         looks = self._raft.log.start_index < self.index or self._cannot_roll or self._is_minimizing
-        due = self._trim_at if looks else math.inf
+        due = min(self._trim_at if looks else math.inf, max(self._room_check_at, now))
         return due if self._retry_at is None else min(due, max(self._retry_at, now))
 
     # -- another server's snapshot ---------------------------------------------------------------

@@ -6,6 +6,7 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.snapshot.trace import SnapshotDelayed, SnapshotTaken
 from tests.core import members
 
@@ -221,3 +222,21 @@ def test_a_paused_follower_keeps_the_quorum_while_its_compaction_fits(backlog):
     assert store.space().spare_bytes >= store.log_bytes_after(store.compaction.index)
     follower.desk.holds_compactions = False
     world.settle()
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_deleted_data_is_reclaimed_although_the_shortage_ends_first(monkeypatch, count):
+    monkeypatch.setattr(members, "STEP_S", 0.04)
+    world = members.Members(count, STORAGE)
+    world.start()
+    world.open()
+    put(world, range(20))
+    member = world.leader
+    leave_free(member, 6 * SEGMENT)
+    compact(world)
+    assert member.replica.reserves.disk.shortage is not None
+    delete(world, range(20))
+    leave_free(member, 100 * SEGMENT)
+    world.run(ROOM_S)
+    assert member.desk.store.snapshot.size_bytes < 2 * len(VALUE)  # the last answer holds one
+    assert not member.replica.counts.stalls

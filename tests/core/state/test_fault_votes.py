@@ -342,6 +342,30 @@ def test_a_machine_that_cannot_say_its_state_is_not_asked_again_at_once_on_a_low
     assert broken(world) == [["bad"]] * 3
 
 
+def test_a_low_disk_retries_a_failed_freeze_as_its_log_grows():
+    """A lagging member receives its own report only after a backlog that may fill its disk."""
+    storage = attrs.evolve(STORAGE, compaction_log_bytes=1 << 20)
+    world = Members(3, storage, registry=Registry.of([Unsaved, Other]))
+    world.start()
+    world.open()
+    follower = next(one for one in world.up if one is not world.leader)
+    follower.files.capacity_bytes = 1 << 30
+    world.storage[follower.node_id] = attrs.evolve(STORAGE, reserve_bytes=1 << 30)
+    restart(world, follower.node_id)
+    world.pass_on = lambda one: [] if one.frame_type == FORWARD else [one]
+    world.do([BAD, "add", [1]])
+    while not follower.events(NotSaved):
+        world.do(WRITE)
+    before = follower.replica.compacting.index
+    for _ in range(30):
+        world.do(WRITE)
+    assert 2 <= len(follower.events(NotSaved)) <= 5, "one attempt per 8 KiB of log"
+    world.do([BAD, "add", [1]])
+    for _ in range(15):
+        world.do(WRITE)
+    assert follower.replica.compacting.index > before
+
+
 # -- what is said ---------------------------------------------------------------------------------
 
 FAULT, SOUND = Fault(17, 5, "'set'", "raised KeyError"), Fault(17, 5, "", "")

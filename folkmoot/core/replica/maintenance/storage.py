@@ -162,9 +162,15 @@ class StorageMaintenance:
                 self._post(node_id, frame)
 
     def hold_compaction(self) -> None:
-        """Suspend compaction while the members may disagree about a machine fault."""
+        """Suspend compaction while the members may disagree about a machine fault.
+
+        A hold never lets log accumulate on a low disk: the report that ends it may be behind more
+        entries than the disk can store.
+        """
         is_disk_low = self._reserves.disk.shortage is not None
-        self._compacting.is_held = self._findings.forbids_freeze(is_disk_low=is_disk_low)
+        is_urgent = is_disk_low and self._compacting.has_reached_threshold
+        is_forbidden = self._findings.forbids_freeze(is_disk_low=is_disk_low)
+        self._compacting.is_held = is_forbidden and not is_urgent
 
     def _compact(self, now: float) -> None:
         """Take a step towards the next compaction, and give log up that is not needed."""
