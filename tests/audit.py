@@ -15,7 +15,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-EXTRAS = ("fast",)
+EXTRAS = ("fast", "gateway")
 _UNREACHABLE = re.compile(r"Could not connect|ServiceError|requests\.exceptions\.")
 
 
