@@ -274,6 +274,31 @@ async def test_what_is_deleted_becomes_room() -> None:
                     await anyio.sleep(0.02)
 
 
+async def test_a_large_record_does_not_take_the_space_of_the_log(caplog):
+    free_after_writes = []
+
+    class Watched(MemoryFiles):
+        def write(self, name, offset, data):
+            super().write(name, offset, data)
+            free_after_writes.append(self.free_bytes())
+
+    files = Watched()
+    files.capacity_bytes = 1000 << 10
+    storage = StorageConfig(segment_bytes=1 << 16, reserve_bytes=0, compaction_log_bytes=300_000)
+    async with (
+        Node(NodeConfig(members=members(1), storage=storage), files=files) as node,
+        folkmoot.open(f"folkmoot://{node.client_address}") as cluster,
+    ):
+        items = cluster.list("large")
+        await items.append(bytes(430 << 10))
+        await items.append(bytes(1000))  # seals the segment
+        with anyio.fail_after(10):
+            while "compaction was given up" not in caplog.text:
+                assert min(free_after_writes) >= storage.log_room_bytes
+                await anyio.sleep(0.02)
+    assert min(free_after_writes) >= storage.log_room_bytes
+
+
 @pytest.mark.usefixtures("prompt_compactions")
 async def test_every_second_key_that_is_deleted_becomes_room(small_disk: Path) -> None:
     """Reproduces a disk that stayed low until nearly everything was deleted: a compaction wanted to

@@ -199,7 +199,8 @@ class SimHousekeeping:
         store = self._disk.store
         assert self.compaction is None, f"a compaction to {frozen.index} during another"
         self._frozen = [merged([*self._frozen, frozen], store.compaction.index)]
-        self.compaction = store.compact(self._frozen)
+        check = store.check_compaction if self._disk.member.world.options.disk_bytes else None
+        self.compaction = store.compact(self._frozen, check)
         self._steps = self.compaction.steps()
         self._compacted, self._phase = then, "steps"
         self._trace("compaction begins", frozen.index)

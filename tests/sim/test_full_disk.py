@@ -91,3 +91,8 @@ def test_deletes_rescue_a_leader_whose_compaction_does_not_fit(seed):
 @pytest.mark.slow
 def test_a_failed_freeze_does_not_let_a_lagging_follower_fill_its_disk():
     assert simulate(Options.draw(11576, changes="small-disks")).counts["resources broken"]
+
+
+@pytest.mark.slow
+def test_a_compaction_gives_way_before_it_writes_a_large_record():
+    assert simulate(Options.draw(14520, changes="small-disks")).counts["compactions given up"]

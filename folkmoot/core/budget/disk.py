@@ -87,11 +87,14 @@ class DiskSpace:
         """Whether anything but the log may write. A failed log write stops the server."""
         return self.spare_bytes >= 0
 
-    def check_compaction(self) -> None:
-        """Raise StorageFull if a running compaction must give way to the log."""
-        if not self.has_log_room:
+    def check_compaction(self, size_bytes: int = 0) -> None:
+        """Raise StorageFull if a compaction that writes `size_bytes` must give way to the log."""
+        if size_bytes > self.spare_bytes:
             needed = self._config.log_room_bytes
-            raise StorageFull(f"{self._free_bytes} bytes are free, the log may need {needed}")
+            write = f" after a write of {size_bytes}" if size_bytes else ""
+            raise StorageFull(
+                f"{self._free_bytes} bytes are free, the log may need {needed}{write}"
+            )
 
     def snapshot_refusal(self, size_bytes: int, missing_bytes: int) -> StorageFull | None:
         """Return an error if `size_bytes` more of an incoming snapshot do not fit."""

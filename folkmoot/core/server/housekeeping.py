@@ -192,7 +192,7 @@ class Housekeeping:
     def _begin(self, frozen: Frozen, then: Then) -> None:
         assert self._compaction is None, f"a compaction to {frozen.index} during another"
         self._frozen = [merged([*self._frozen, frozen], self._store.compaction.index)]
-        self._compaction = self._store.compact(self._frozen)
+        self._compaction = self._store.compact(self._frozen, self._store.check_compaction)
         self._steps = self._compaction.steps()
         self._compacted = then
         self._pace = Pace(self._config, self._compaction.log_bytes)

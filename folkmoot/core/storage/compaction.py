@@ -44,7 +44,7 @@ from folkmoot.core.storage.compaction_plan import to_rewrite
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import Segment, read_records
 from folkmoot.core.storage.snapshot_blocks import ItemsBlock
-from folkmoot.core.storage.snapshot_file import SUBDIR, read_items
+from folkmoot.core.storage.snapshot_file import SUBDIR, SpaceCheck, read_items
 from folkmoot.core.storage.snapshot_output import ItemsOutput, write_state
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import ItemsFile
@@ -92,6 +92,7 @@ class Compaction:
         after: int,
         owner: tuple[bytes, int],
         config: StorageConfig,
+        check_space: SpaceCheck = None,
     ) -> None:
         """`segments` are the sealed ones with entries in (`after`, `frozen.index`]."""
         assert store.is_loaded, "compacted before the snapshot was read back"
@@ -110,6 +111,7 @@ class Compaction:
         self._segments = segments
         self._frozen = frozen
         self._owner = owner
+        self._check_space = check_space
         self._config = config
         self._old = list(store.items_files)
         self._many = array("Q", frozen.ledger.retained_many)
@@ -120,7 +122,7 @@ class Compaction:
         self._masks: dict[int, bytearray] = {}
         """Of those that own several items: a byte per ordinal, 0 where that is superseded."""
         self._deleted = frozenset(frozen.ledger.deleted)
-        self._output = ItemsOutput(files, store, owner, config.segment_bytes)
+        self._output = ItemsOutput(files, store, owner, config.segment_bytes, check_space)
 
     def steps(self) -> Iterator[int]:
         """Do it; yields after each step how many bytes were written so far."""
@@ -133,7 +135,7 @@ class Compaction:
             yield self._output.written_bytes
         items_bytes, written_bytes, state = self._output.written_bytes, 0, None
         for state_bytes, entry in write_state(
-            self._files, self._store, self._frozen, self.items_files, self._owner
+            self._files, self._store, self._frozen, self.items_files, self._owner, self._check_space
         ):
             written_bytes, state = items_bytes + state_bytes, entry
             yield written_bytes

@@ -57,6 +57,7 @@ from folkmoot.core.storage.manifest import is_outdated
 from folkmoot.core.storage.recovery import Recovered, open_directory
 from folkmoot.core.storage.segment import Segment, read_batches
 from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
+from folkmoot.core.storage.snapshot_file import SpaceCheck
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 
 __all__ = ["HardState", "LogStore", "Recovered", "Write"]
@@ -275,10 +276,11 @@ class LogStore:
         with self._guard:
             self._log.roll()
 
-    def compact(self, frozen: Sequence[Frozen]) -> Compaction:
+    def compact(self, frozen: Sequence[Frozen], check_space: SpaceCheck = None) -> Compaction:
         """Begin a compaction of what was frozen. Its steps may be taken in another thread.
 
         At the present compaction index it makes room and nothing else (see `wants_cleaning`).
+        Pass `check_compaction` as `check_space` if the log is written at the same time.
         """
         one = merged(frozen)
         after = self.compaction.index
@@ -289,7 +291,14 @@ class LogStore:
         manifest = self._log.manifest
         owner = manifest.directory_id, manifest.node_id
         return Compaction(
-            self._files, self.snapshot, segments, one, after=after, owner=owner, config=self._config
+            self._files,
+            self.snapshot,
+            segments,
+            one,
+            after=after,
+            owner=owner,
+            config=self._config,
+            check_space=check_space,
         )
 
     def wants_cleaning(self, *, minimize: bool = False) -> bool:
@@ -401,6 +410,10 @@ class LogStore:
     def space(self) -> DiskSpace:
         """Measure the free disk space. Safe in any thread."""
         return DiskSpace(self._config, self.free_bytes())
+
+    def check_compaction(self, size_bytes: int) -> None:
+        """Raise StorageFull if a write of this size would take the space of the log."""
+        self.space().check_compaction(size_bytes)
 
     def status(self) -> dict[str, Any]:
         """Return what an operator wants to know, as plain data."""

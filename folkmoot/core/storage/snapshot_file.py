@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import attrs
 
@@ -62,6 +62,9 @@ _HEADER = struct.Struct("<8sIIQQQ16s")
 _CRC = struct.Struct("<I")
 _KINDS = frozenset(FileKind)
 
+SpaceCheck = Callable[[int], None] | None
+"""Called with the size of each write, and raises StorageFull to prevent it."""
+
 
 def file_name(kind: FileKind, file_id: int) -> str:
     """Return a snapshot file's name."""
@@ -77,7 +80,13 @@ class SnapshotFileWriter:
     """
 
     def __init__(
-        self, files: Files, kind: FileKind, file_id: int, first_index: int, owner: tuple[bytes, int]
+        self,
+        files: Files,
+        kind: FileKind,
+        file_id: int,
+        first_index: int,
+        owner: tuple[bytes, int],
+        check_space: SpaceCheck = None,
     ) -> None:
         directory_id, node_id = owner
         version = _ENCRYPTED_VERSION if files.keyring.keys else _VERSION
@@ -88,6 +97,7 @@ class SnapshotFileWriter:
         self.name = file_name(kind, file_id)
         self.size_bytes = HEADER_BYTES
         self._files = files
+        self._check_space = check_space
         self._kind = kind
         self._file_id = file_id
         self._first_index = first_index
@@ -108,6 +118,8 @@ class SnapshotFileWriter:
         """Write what was appended, and sync once more than `sync_bytes` wait. Returns the bytes."""
         data = b"".join(self._parts)
         if data:
+            if self._check_space is not None:
+                self._check_space(len(data))
             self._files.write(self.name, self._written, data)
             self._parts.clear()
             self._written += len(data)

@@ -27,6 +27,7 @@ from folkmoot.core.storage.snapshot_blocks import (
 from folkmoot.core.storage.snapshot_file import (
     LIVENESS,
     SnapshotFileWriter,
+    SpaceCheck,
     file_name,
     read_records,
 )
@@ -46,7 +47,12 @@ class ItemsOutput:
     """
 
     def __init__(
-        self, files: Files, store: SnapshotStore, owner: tuple[bytes, int], file_bytes: int
+        self,
+        files: Files,
+        store: SnapshotStore,
+        owner: tuple[bytes, int],
+        file_bytes: int,
+        check_space: SpaceCheck = None,
     ) -> None:
         self.files: list[ItemsFile] = []
         self.written_bytes = 0
@@ -54,6 +60,7 @@ class ItemsOutput:
         self._disk = files
         self._store = store
         self._owner = owner
+        self._check_space = check_space
         self._file_bytes = file_bytes
         self._block = ItemsBlock.empty()
         self._block_bytes = 0
@@ -98,6 +105,7 @@ class ItemsOutput:
                 self._store.begin_file(FileKind.ITEMS),
                 first_index,
                 self._owner,
+                self._check_space,
             )
             self._begun = ItemsFile(self._writer.entry(0))
         data = encode_items(block)
@@ -124,6 +132,7 @@ def write_state(
     frozen: Frozen,
     items_files: Sequence[ItemsFile],
     owner: tuple[bytes, int],
+    check_space: SpaceCheck = None,
 ) -> Iterator[tuple[int, SnapshotFileEntry | None]]:
     """Write the state file: all records of the snapshot, and which entries of it live.
 
@@ -132,7 +141,7 @@ def write_state(
     each step, and at the end what MANIFEST says of the file.
     """
     file_id = store.begin_file(FileKind.STATE)
-    writer = SnapshotFileWriter(files, FileKind.STATE, file_id, 1, owner)
+    writer = SnapshotFileWriter(files, FileKind.STATE, file_id, 1, owner, check_space)
     block: list[Record] = []
     size_bytes = 0
     for record in _all_records(_old_records(files, store), frozen.records, items_files):
