@@ -360,6 +360,9 @@ def _(it: Multiplexer) -> None:
         if isinstance(resource.machine, MapMachine):
             times = {key: expiry[0] for key, expiry in resource.machine._expiries.items()}
             assert times == deadlines.get(resource.id, {}), f"{resource.name!r} has other deadlines"
+        topic = resource.machine
+        if isinstance(topic, TopicMachine) and topic._is_trimming and topic._messages:
+            assert deadlines[resource.id]["age"] <= it.time, "the next trimming step is not due"
 
 
 @holds(Directory)
@@ -789,6 +792,8 @@ def _(it: MapMachine) -> None:
 
 @holds(TopicMachine)
 def _(it: TopicMachine) -> None:
+    if it._is_trimming:  # a reduced retention takes effect in steps; see Multiplexer
+        return
     limits, messages = it._limits, it._messages
     assert messages.size_bytes <= limits.bytes
     lowest = it._cursors.lowest()
