@@ -7,20 +7,22 @@ import os
 import posix  # gevent's versions of `subprocess` and `os.waitpid` work only in the main thread
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import anyio
 
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
-from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime import native, real_time
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
-from folkmoot.shared.layout import POLL_S, Layout
+from folkmoot.shared.layout import Layout
 
 _PROGRAM = (
-    f"import json,os,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);sys.path[:]=r['path'];"
+    "import os;os.setsid();"  # not every build of Python has posix_spawn(setsid=True)
+    f"import json,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);sys.path[:]=r['path'];"
     "from folkmoot.shared.boot import main;main(r)"
 )
 _DETACH_TIMEOUT_S = 5.0
@@ -38,14 +40,20 @@ class Launcher:
                 "the machine to a module that does not use the cluster at import time"
             )
         Registry.of(machines)
+        keyrings = _absolute([keyring]) if keyring else [""]
+        if not keyrings:
+            raise ConfigError(
+                f"FOLKMOOT_STORAGE_KEYRING={keyring} is relative to a working directory that was "
+                "deleted: use an absolute path"
+            )
         self._layout = layout
         self._request = {
             "root": layout.root,
-            "path": [os.path.abspath(entry) for entry in sys.path],
+            "path": _absolute(sys.path),
             "machines": {
                 _import_name(kind): (kind.type_name, kind.type_version) for kind in machines
             },
-            "keyring": keyring and os.path.abspath(keyring),
+            "keyring": keyrings[0],
         }
 
     async def launch(self, mode: boot.Mode) -> bool:
@@ -77,12 +85,13 @@ class Launcher:
                 pid = self._spawn(mode, writer)
             finally:
                 os.close(writer)
+            with suppress(RuntimeError):  # no thread can start while the interpreter exits
+                native.new_thread(partial(_reap, pid), "folkmoot-reaper").start()
             output = _Output(reader)
             # Until the server holds STARTING, a closing client could not know to wait for it.
             with real_time.move_on_after(_DETACH_TIMEOUT_S, shield=True):
                 while not output.report and await output.read():
                     pass
-                await _reap(pid)
             self._layout.spawn.release()
             while output.report in ([], ["starting"]) and await output.read():
                 pass
@@ -92,16 +101,21 @@ class Launcher:
 
     def _spawn(self, mode: boot.Mode, output: int) -> int:
         python = interpreter()
+        variables = {
+            **os.environ,
+            boot.REQUEST_VARIABLE: json.dumps({**self._request, "mode": mode}),
+        }
+        if path := variables.get("PYTHONPATH"):  # Python cannot start if it fails to resolve these
+            variables["PYTHONPATH"] = os.pathsep.join(_absolute(path.split(os.pathsep)))
         return posix.posix_spawn(
             python,
             [python, "-P", "-c", _PROGRAM, "folkmoot-shared-server", self._layout.root],
-            {**os.environ, boot.REQUEST_VARIABLE: json.dumps({**self._request, "mode": mode})},
+            variables,
             file_actions=[
                 (os.POSIX_SPAWN_DUP2, output, 1),
                 (os.POSIX_SPAWN_DUP2, output, 2),
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             ],
-            setsid=True,
             setsigmask=(),
             setsigdef=(signal.SIGTERM, signal.SIGCHLD),
         )
@@ -125,10 +139,24 @@ class _Output:
         return bool(data)
 
 
-async def _reap(pid: int) -> None:
-    with suppress(ChildProcessError):  # the application may reap all children, as gunicorn does
-        while not posix.waitpid(pid, os.WNOHANG)[0]:
-            await real_time.sleep(POLL_S)
+def _reap(pid: int) -> None:
+    """Wait for the spawned process, and then for the server if this process has adopted it.
+
+    The server is an orphan in the process group `pid`. Only PID 1 and subreapers adopt orphans;
+    in any other process the second wait fails at once.
+    """
+    for target in pid, -pid:
+        with suppress(ChildProcessError):  # the application may reap all children, as gunicorn does
+            posix.waitpid(target, 0)
+
+
+def _absolute(paths: Iterable[str]) -> list[str]:
+    """Make paths absolute. Relative ones are dropped if the working directory was deleted."""
+    found = []
+    for path in paths:
+        with suppress(FileNotFoundError):
+            found.append(os.path.abspath(path))
+    return found
 
 
 def interpreter() -> str:

@@ -19,6 +19,7 @@ from folkmoot.core.errors import DirectoryLocked
 from folkmoot.shared.directory import has_data
 from folkmoot.shared.layout import HELD_LOCKS
 
+_F_OFD_GETLK, _F_OFD_SETLK = 36, 37  # `fcntl` lacks them if Python was built for an old libc
 _FLOCK = struct.Struct("hhqqi4x")
 _RANGE = 1 << 24
 
@@ -41,7 +42,7 @@ class PathClaim:
                 for path in parent, self._root:  # an open inode's number is not reused
                     self._descriptors.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
                 byte = start + _offset_of(os.fstat(self._descriptors[1]))
-                _call(self._descriptors[0], fcntl.F_OFD_SETLK, fcntl.F_RDLCK, byte, 1)
+                _call(self._descriptors[0], _F_OFD_SETLK, fcntl.F_RDLCK, byte, 1)
 
     def release(self) -> None:
         """Give up the reservation. A forked child only closes its copy."""
@@ -49,7 +50,7 @@ class PathClaim:
         HELD_LOCKS.discard(self)
         if sys.platform == "linux" and descriptors and self._pid == os.getpid():
             with suppress(OSError):
-                _call(descriptors[0], fcntl.F_OFD_SETLK, fcntl.F_UNLCK, 0, 0)
+                _call(descriptors[0], _F_OFD_SETLK, fcntl.F_UNLCK, 0, 0)
         for descriptor in descriptors:
             os.close(descriptor)
 
@@ -70,7 +71,7 @@ def _claimed_offset(root: str) -> int | None:
         with suppress(OSError):
             descriptor = os.open(parent, os.O_RDONLY | os.O_DIRECTORY)
             try:
-                found = _call(descriptor, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, start, _RANGE)
+                found = _call(descriptor, _F_OFD_GETLK, fcntl.F_WRLCK, start, _RANGE)
             finally:
                 os.close(descriptor)
             kind, _, byte, length, _ = found
