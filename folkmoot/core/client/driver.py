@@ -24,6 +24,7 @@ from anyio.abc import TaskGroup
 from folkmoot.core.client.blocks import MultiMap, TaskBlocks
 from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
+from folkmoot.core.client.open_transactions import OpenTransactions
 from folkmoot.core.client.process_check import LoopOwner, default_name
 from folkmoot.core.client.telemetry import Recorder, Telemetry
 from folkmoot.core.client.unreported import UnreportedLosses
@@ -109,6 +110,7 @@ class SessionDriver(ABC, Generic[Handle]):
         """Lost grants whose blocks are still running."""
         self.default_timeout_s = self.config.operation_timeout_s or None
         self.unreported = UnreportedLosses()
+        self.transactions = OpenTransactions()
         self._issued_at_turn = 0
         self._observers: dict[StateChanges, None] = {}
         self._ready: dict[ConnectionReady, None] = {}

@@ -1,0 +1,64 @@
+"""Notices writes that are made directly inside a `transaction()` block.
+
+Such a write looks atomic, but is applied at once and stays if the block fails. It is reported in
+the log, because `warnings.warn` would stop programs that treat warnings as errors.
+"""
+
+from __future__ import annotations
+
+from weakref import ref
+
+import attrs
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.transport.backend import caller
+
+
+@attrs.define(eq=False)
+class TransactionBlock:
+    """The block of one transaction. Only the transaction keeps it alive."""
+
+    has_direct_write: bool = False
+
+
+class OpenTransactions(dict[ref[TransactionBlock], object]):
+    """One client's open blocks, each with the task or thread that entered it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._reported: set[tuple[str, str]] = set()
+
+    def enter(self, block: TransactionBlock) -> None:
+        """Open a block around the caller."""
+        self[ref(block, lambda key: self.pop(key, None))] = caller()
+
+    def leave(self, block: TransactionBlock) -> None:
+        """Close a block. Idempotent."""
+        self.pop(ref(block), None)
+
+    def note_write(self, kind: str, name: str, operation: object) -> None:
+        """Warn if the caller is inside a block, once for each operation of a primitive."""
+        operation_name = str(getattr(operation, "__name__", operation))
+        self._warn(
+            (kind, operation_name),
+            f"a direct write to {kind} {name!r} ({operation_name}) inside a transaction block is "
+            "applied at once, and stays if the transaction fails: pass the method to t.do(), as in "
+            "t.do(counter.add, 1), or call it outside the block",
+        )
+
+    def note_commit(self) -> None:
+        """Warn, once, if the caller commits a transaction inside the block of another."""
+        self._warn(
+            ("transaction", "commit"),
+            "a transaction inside another transaction's block commits on its own, and stays if the "
+            "outer one fails: add its operations to the outer one, or move it outside the block",
+        )
+
+    def _warn(self, subject: tuple[str, str], text: str) -> None:
+        me = caller()
+        blocks = [block for key, owner in self.copy().items() if owner is me and (block := key())]
+        for block in blocks:
+            block.has_direct_write = True
+        if blocks and subject not in self._reported:
+            self._reported.add(subject)
+            loggers.client.warning("%s", text, extra={"folkmoot_event": "direct_write"})
