@@ -35,7 +35,7 @@ from typing import (
 import attrs
 
 from folkmoot.api.background_task import BackgroundTask
-from folkmoot.api.surroundings import SURROUNDINGS
+from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
 from folkmoot.api.url import SCHEME, shared_path
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
@@ -216,7 +216,12 @@ class Cluster:
         async with AsyncExitStack() as stack:
             if path := os.environ.get("FOLKMOOT_HISTORY"):
                 self._record(path, stack)
-            if self._addresses is not None:
+            REDIRECTION.started.add(self)
+            if (address := REDIRECTION.address) is not None:
+                from folkmoot.transport.tcp import TcpTransport
+
+                self._client.use([address], await stack.enter_async_context(TcpTransport()))
+            elif self._addresses is not None:
                 transport = await stack.enter_async_context(self._transport())
                 self._client.use(self._addresses, transport)
             else:

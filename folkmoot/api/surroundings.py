@@ -1,4 +1,4 @@
-"""The simulated network and randomness that a test can substitute for the real ones."""
+"""What a test can substitute: the network and randomness, or the servers themselves."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from random import Random
+from typing import Any
+from weakref import WeakSet
 
 import attrs
 
@@ -27,3 +29,17 @@ class Surroundings:
 
 SURROUNDINGS: ContextVar[Surroundings | None] = ContextVar("folkmoot_surroundings", default=None)
 """Those of a simulation (`folkmoot.testing`)."""
+
+
+@attrs.define
+class Redirection:
+    """Sends every cluster that starts in this process to a test's server, whatever its URL."""
+
+    address: str | None = None
+    """The server's plain TCP address while the `folkmoot_app_cluster` fixture is active."""
+    started: WeakSet[Any] = attrs.field(factory=WeakSet)
+    """Every `Cluster` that has started, whether or not it was redirected."""
+
+
+REDIRECTION = Redirection()
+"""Not a context variable: test clients run the application in threads of their own."""

@@ -71,6 +71,13 @@ class _Connector:
         if process in self._followers:
             self._followers[process].close()
 
+    async def unload(self) -> None:
+        """Drop this process's follower, so that the next read loads the view again."""
+        await self._close()
+        self._loading.pop(thread.this_process(), None)
+        self._followers.pop(thread.this_process(), None)
+        self.defer()
+
     async def _join_load(self, process: Process) -> None:
         """Concurrent first readers share one attempt, and therefore one timeout."""
         if process in self._followers or self.is_closed:
@@ -98,6 +105,12 @@ class _Connector:
     def _publish(self, state: State | Deferred) -> None:
         if (view := self._view()) is not None:
             view._state = Deferred(self._state) if self.is_closed else state  # noqa: SLF001
+
+
+async def _unload_all() -> None:
+    """Make every view reload on its next read, because its cluster has a new session."""
+    for connector in list(_CONNECTORS):
+        await connector.unload()
 
 
 def _after_fork() -> None:

@@ -1,6 +1,7 @@
 """The pytest plugin that comes with the package: clusters for tests, as fixtures.
 
     folkmoot_cluster       one in memory, new for each test
+    folkmoot_app_cluster   the same, and every `open()` in the process connects to it
     folkmoot_servers       three real processes, with their URL, to be killed and restarted
     folkmoot_simulation    three servers and their clients in virtual time, with faults
 
@@ -17,7 +18,7 @@ import inspect
 import logging
 import os
 import warnings
-from collections.abc import Generator, Iterator
+from collections.abc import Collection, Generator, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 
 _URL_OF_SHELL = pytest.StashKey[str]()
 _NO_URL_WARNING = "FOLKMOOT_URL is not set"
+_CLUSTER_FIXTURES = ("folkmoot_cluster", "folkmoot_app_cluster")
 SEEDS = 20
 """A simulated test runs under so many schedules, if its marker says nothing else."""
 
@@ -48,7 +50,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         f"folkmoot(seeds={SEEDS}, first=0, machines=[]): run a test of folkmoot_simulation under "
-        "so many seeds; give it, or folkmoot_cluster, machines of your own",
+        "so many seeds; give it, folkmoot_cluster or folkmoot_app_cluster custom machines",
     )
 
 
@@ -80,6 +82,29 @@ def _machines(item: pytest.Item) -> Any:
 @pytest.fixture
 def folkmoot_cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
     """A cluster in memory, for this test alone. `folkmoot.open()` does not find it: pass it on."""
+    yield from _open_for(request)
+
+
+@pytest.fixture
+def folkmoot_app_cluster(request: pytest.FixtureRequest, _folkmoot_redirect: None) -> Iterator[Any]:
+    """A new in-memory cluster that the application also uses, whatever URL it opens."""
+    yield from _open_for(request)
+
+
+@pytest.fixture
+def _folkmoot_redirect(request: pytest.FixtureRequest) -> Iterator[None]:
+    from folkmoot.testing.redirection import redirect_to_new_server
+
+    for other in ("folkmoot_cluster", "folkmoot_servers", "folkmoot_simulation"):
+        if other in request.fixturenames:
+            text = f"folkmoot_app_cluster replaces every cluster, including {other}: use only one"
+            pytest.fail(text, pytrace=False)
+    with redirect_to_new_server(_machines(request.node)):
+        yield
+
+
+def _open_for(request: pytest.FixtureRequest) -> Iterator[Any]:
+    """Yield an async cluster for an async test, and otherwise a sync one."""
     import folkmoot
 
     machines = _machines(request.node)
@@ -158,8 +183,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             pytest.fail("a test with folkmoot_simulation has to be `async def`", pytrace=False)
     elif "folkmoot_simulation" in item.fixturenames:
         item.runtest = functools.partial(_simulate, item)  # type: ignore[method-assign]
-    elif "folkmoot_cluster" in item.fixturenames:
-        item.obj = _within_cluster(item)
+    elif name := _cluster_fixture(item.fixturenames):
+        item.obj = _within_cluster(item, name)
+
+
+def _cluster_fixture(names: Collection[str]) -> str | None:
+    return next((name for name in _CLUSTER_FIXTURES if name in names), None)
 
 
 _ENDS_LATER = pytest.StashKey[bool]()
@@ -170,22 +199,29 @@ _ENDS_LATER = pytest.StashKey[bool]()
 def pytest_fixture_setup(
     fixturedef: pytest.FixtureDef[Any], request: pytest.FixtureRequest
 ) -> Generator[None, object, object]:
-    """Start the cluster for an asynchronous fixture that uses it: the test comes later."""
+    """Prepare the cluster for a fixture that uses it, since fixtures run before the test."""
+    if (
+        fixturedef.scope == "function"
+        and fixturedef.argname != "_folkmoot_redirect"
+        and "_folkmoot_redirect" in request.fixturenames
+    ):  # any fixture may start the application, whatever the order of the test's arguments
+        request.getfixturevalue("_folkmoot_redirect")
     function: Any = fixturedef.func
     is_generator = inspect.isasyncgenfunction(function)
-    if "folkmoot_cluster" not in fixturedef.argnames or not (
+    name = _cluster_fixture(fixturedef.argnames)
+    if name is None or not (
         (is_generator or inspect.iscoroutinefunction(function)) and _is_async(request.node)
     ):
         return (yield)
 
     @functools.wraps(function)
     async def run(*args: Any, **options: Any) -> Any:
-        await _start(options["folkmoot_cluster"])
+        await _start(options[name])
         return await function(*args, **options)
 
     @functools.wraps(function)
     async def generate(*args: Any, **options: Any) -> Any:
-        cluster: Any = options["folkmoot_cluster"]
+        cluster: Any = options[name]
         await _start(cluster)
         is_first = _ENDS_LATER not in request.node.stash  # so it cleans up last
         request.node.stash[_ENDS_LATER] = True
@@ -203,13 +239,13 @@ def pytest_fixture_setup(
         fixturedef.func = function  # type: ignore[misc]
 
 
-def _within_cluster(item: pytest.Function) -> Any:
+def _within_cluster(item: pytest.Function, name: str) -> Any:
     """Return the test with its cluster started in the event loop that it runs in."""
     test = item.obj
 
     @functools.wraps(test)
     async def run(*args: Any, **options: Any) -> None:
-        cluster: Any = item.funcargs["folkmoot_cluster"]
+        cluster: Any = item.funcargs[name]
         await _start(cluster)
         try:
             await test(*args, **options)

@@ -1,0 +1,107 @@
+"""Connects every cluster of this process to one in-memory server for the duration of a test.
+
+The server runs in the event loop of `folkmoot.sync` and listens on loopback, so clients in any
+thread and event loop can reach it. Cluster objects that outlive the test, such as those opened at
+import time, get a session that lasts only for the test.
+"""
+
+# ruff: noqa: SLF001 - replacing a cluster's session is deliberately not public
+
+from __future__ import annotations
+
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+
+from folkmoot.api.background_task import BackgroundTask
+from folkmoot.api.cluster import Cluster
+from folkmoot.api.surroundings import REDIRECTION
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.state.machine import Machine
+from folkmoot.core.types import ConnectionState
+from folkmoot.node import Node
+from folkmoot.sync import proxy, thread, views
+from folkmoot.transport.tcp import TcpTransport
+
+
+@contextmanager
+def redirect_to_new_server(machines: Iterable[type[Machine]]) -> Iterator[None]:
+    """Run an empty server, and connect to it all sync clusters and any async one that starts."""
+    _warn_of_running_clusters()
+    server = _Server(machines)
+    with ExitStack() as stack:
+        REDIRECTION.address = thread.run(server.start)
+        stack.callback(thread.run, server.stop, is_interruptible=False)
+        stack.callback(setattr, REDIRECTION, "address", None)
+        stack.enter_context(_restartable_async_clusters())
+        stack.enter_context(_temporary_sync_sessions())
+        yield
+
+
+class _Server:
+    def __init__(self, machines: Iterable[type[Machine]]) -> None:
+        self._machines = machines
+
+    async def start(self) -> str:
+        """Start the server and return its address."""
+        self._task = BackgroundTask(self._run)
+        await self._task.start()
+        return self._node.client_address
+
+    async def stop(self) -> None:
+        await self._node.stop()
+        await self._task.wait_ended()
+        if self._task.error is not None:
+            raise self._task.error
+
+    async def _run(self, started: Callable[[], None]) -> None:
+        config = NodeConfig(client_listen="127.0.0.1:0")
+        async with TcpTransport() as transport:
+            self._node = Node(config, machines=self._machines, transport=transport)
+            async with self._node:
+                started()
+                await self._node.wait_stopped()
+
+
+@contextmanager
+def _temporary_sync_sessions() -> Iterator[None]:
+    """Give each sync cluster a new session. Proxies follow it as they do after a fork."""
+    original = {cluster: cluster._session for cluster in proxy._CLUSTERS.copy()}
+    for cluster, session in original.items():
+        if not session.is_closed:
+            cluster._adopt(session.cluster.again())
+    thread.run(views._unload_all)
+    try:
+        yield
+    finally:
+        for cluster in proxy._CLUSTERS.copy():
+            cluster.close()
+            if cluster in original:
+                cluster._session = original[cluster]
+            else:  # the test may have imported the application, which later tests also use
+                cluster._adopt(cluster._session.cluster.again())
+        thread.run(views._unload_all)
+
+
+@contextmanager
+def _restartable_async_clusters() -> Iterator[None]:
+    """Afterwards, let the next test's startup hook start a module's async cluster again."""
+    earlier = set(REDIRECTION.started.copy())
+    try:
+        yield
+    finally:
+        for cluster in set(REDIRECTION.started.copy()) - earlier:
+            if cluster.state is ConnectionState.CLOSED:
+                REDIRECTION.started.discard(cluster)
+                vars(cluster).update(vars(cluster.again()))
+
+
+def _warn_of_running_clusters() -> None:
+    running: set[Cluster] = set(REDIRECTION.started.copy())
+    for cluster in running - {session.cluster for session in proxy._OPEN.copy()}:
+        if cluster.state is not ConnectionState.CLOSED:
+            text = (
+                f"{cluster!r} was started before this test, so it does not use "
+                "folkmoot_app_cluster. Start the application in a function-scoped fixture"
+            )
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
