@@ -20,6 +20,10 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(.+) is no integer: set it anew": (
             "the value of {0} is not an integer; overwrite it with set()"
         ),
+        r"(?s).* has no command 'folkmoot_add_ttl'.*": (
+            "extend(add=True) needs a newer release: upgrade all servers, or omit add= to replace "
+            "the TTL"
+        ),
     },
     errors.BarrierBroken: {
         r"the barrier was aborted: `reset` mends it": "aborted; call reset() to use it again",

@@ -38,6 +38,7 @@ from folkmoot.core.state.deadlock import NAMED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.timeouts import TimedWait
 from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
@@ -59,6 +60,7 @@ class Acquisition:
             timeout_s = seconds(timeout)
             self.timeout_ms = -int(-timeout_s * 1000 // 1)
             self.limit_s = (timeout_s or claim.client.config.connect_timeout_s) + grace_s
+            claim.timed = TimedWait(timeout_s)
 
     async def obtain(self, send: Callable[[int | None], Call[Any]]) -> None:
         """Request the claim with `send(timeout_ms)` and wait for the grant, or withdraw it.
@@ -117,6 +119,8 @@ class Acquisition:
         elif self.timeout_ms == 0:
             claim.apply(Input.END, Ending("timed out"))
             raise claim.timeout_error(": it is not free")
+        elif claim.timed is not None:
+            claim.timed.start(claim)
 
     async def why_not(self, error: FolkmootError) -> FolkmootError:
         """Return the error to raise when the opening command has no answer."""
@@ -132,6 +136,8 @@ class Acquisition:
 
     def give_up(self) -> None:
         """Stop waiting, and withdraw the claim."""
+        if self.claim.timed is not None:
+            self.claim.timed.stop(self.claim)
         self.claim.apply(Input.GIVE_UP)
         self.claim.decided.set_result(None)  # lets the client drop its timeout
 
@@ -174,6 +180,8 @@ def _check_reentry(claim: Claim) -> None:
                 f"waiting for {claim.title}, which this task or thread acquired earlier (token "
                 f"{other.token}). The wait ends only if another task or thread releases that grant"
             )
+            if claim.timed is not None:
+                claim.timed.earlier = other
             return
 
 

@@ -40,6 +40,7 @@ from folkmoot.core.session.claim_states import (
 )
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request
 from folkmoot.core.types import ConnectionState
+from folkmoot.primitives.base.timeouts import TimedWait
 from folkmoot.transport.backend import caller
 
 
@@ -87,6 +88,7 @@ class Claim(Request):
     resource: ResourceHandle
     key: int
     call: Call[Any] | None
+    timed: TimedWait | None = None
 
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, *, part: int = 1, cursor: str = ""
@@ -176,6 +178,8 @@ class Claim(Request):
         """Return the error that reports a timeout."""
         if not why and self.client.state is not ConnectionState.CONNECTED:
             why = f"; the cluster is out of reach: {self.client.describe_connection()}"
+        if self.timed is not None:
+            return self.timed.error(self, why)
         text = f"{self.title} was not granted in time, and the request was withdrawn{why}"
         return self.kind.timeout(text)
 

@@ -9,7 +9,7 @@ from typing import Protocol, TypedDict, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
 from folkmoot.core.errors import UsageError
-from folkmoot.core.types import Consistency, Duration, seconds
+from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
 
 EXPIRES_AT_MIN_S = 1_000_000_000
@@ -63,10 +63,16 @@ def time_to_live(ttl: Duration | None, expires_at: Timestamp | None = None) -> i
         return EPOCH - _unix_ms(expires_at)
     if ttl is None:
         return 0
-    milliseconds = seconds(ttl, "ttl") * 1000
-    if milliseconds == 0:
-        raise UsageError(f"ttl={ttl!r}: seconds above zero are needed, or None")
-    return max(1, round(milliseconds))
+    try:
+        ttl_s = seconds(ttl)
+    except UsageError:
+        ttl_s = 0
+    if not ttl_s:
+        raise UsageError(
+            f"ttl={ttl!r}: expected a number of seconds above zero (at most "
+            f"{DURATION_MAX_S:,.0f}) or a timedelta; None means no limit"
+        )
+    return max(1, round(ttl_s * 1000))
 
 
 def _unix_ms(expires_at: object) -> int:

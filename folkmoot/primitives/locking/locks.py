@@ -35,6 +35,7 @@ from folkmoot.primitives.base.acquire import (
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.guarded_grant import Grant
 from folkmoot.primitives.base.options import time_to_live
+from folkmoot.primitives.base.timeouts import share_earlier
 from folkmoot.primitives.locking.lock_machine import LockMachine
 
 if TYPE_CHECKING:
@@ -111,6 +112,7 @@ class Locks:
                 wait = Acquisition(lock._new_claim(), timeout_s)  # noqa: SLF001 - of the same kit
                 wait.begin()
                 waits[name] = wait
+            share_earlier([wait.claim for wait in waits.values()])
             await _hold([*waits.values()], self._label, self._ttl_ms)
         except BaseException:
             for wait in waits.values():
