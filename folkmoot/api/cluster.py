@@ -35,6 +35,7 @@ from typing import (
 import attrs
 
 from folkmoot.api.background_task import BackgroundTask
+from folkmoot.api.relative_path import as_given, data_directory, with_certificates
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
 from folkmoot.api.url import SCHEME, shared_path
@@ -227,6 +228,7 @@ class Cluster:
             else:
                 from folkmoot.node import Node  # servers only where one is embedded
 
+                self._data_dir = self._data_dir and data_directory(self._data_dir)
                 if self._data_dir is not None and sys.platform == "linux":
                     from folkmoot.shared.path_claim import check_not_replaced
 
@@ -277,7 +279,7 @@ class Cluster:
         from folkmoot.transport.credentials import credentials_in
         from folkmoot.transport.tcp import TcpTransport
 
-        return TcpTransport(credentials=credentials_in(self._client.config.tls))
+        return TcpTransport(credentials=credentials_in(with_certificates(self._client.config.tls)))
 
     # primitives
 
@@ -1063,7 +1065,7 @@ class Cluster:
         if self._addresses is not None:
             where = ("" if self._shared_dir else SCHEME) + ",".join(self._addresses)
         else:
-            where = f"in {self._data_dir}" if self._data_dir else "in memory"
+            where = f"in {as_given(self._data_dir)}" if self._data_dir else "in memory"
         return f"<Cluster {where}, {self.state.value}>"
 
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.api.cluster import Cluster
+from folkmoot.api.relative_path import anchored
 from folkmoot.api.url import (
     MEMORY,
     URL_VARIABLE,
@@ -22,11 +23,12 @@ from folkmoot.api.url import (
     is_ambiguous,
     is_suspicious_share,
     place_of,
+    shared_path,
 )
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import explained, warn
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.state.machine import Machine
 
 logger = loggers.general
@@ -38,7 +40,7 @@ def open(
     machines: Iterable[type[Machine]] = (),
     config: ClientConfig | None = None,
     name: str = "",
-    tls: str | os.PathLike[str] = "",
+    tls: str | os.PathLike[str] | None = "",
     token: str = "",
     require_url: bool = False,
 ) -> Cluster:
@@ -50,10 +52,12 @@ def open(
             on this machine. `memory://` embeds an in-memory server. A directory, such
             as `"./data"`, embeds a durable server; a bare name such as `"data"` logs a warning if
             the directory is new. The default is `FOLKMOOT_URL`; if that is unset, an in-memory
-            server is used, with a `RuntimeWarning`.
+            server is used, with a `RuntimeWarning`. A relative path is resolved now.
         machines: Custom state machines for an embedded or `shared://` server. Remote servers get
             theirs from `Node(machines=...)` or `folkmoot server --machine`.
         config: Client settings. By default they come from the `FOLKMOOT_CLIENT_*` variables.
+            An explicit `config` replaces those and `FOLKMOOT_TLS_*`, unless you create it with
+            `ClientConfig.from_environment()`.
         name: The client name that others see in holder and waiter lists. The default contains the
             host, program and process ID.
         tls: The directory created by `folkmoot certs issue client NAME`. The default is
@@ -85,17 +89,14 @@ def open(
             )
         _warn_of_memory()
         url = MEMORY
-    if config is None:
-        config = _config_of_environment()
-    if name:
-        config = attrs.evolve(config, name=name)
-    if tls:
-        config = attrs.evolve(config, tls=attrs.evolve(config.tls, directory=os.fspath(tls)))
-    if token:
-        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
-    config.tls.check_token()
-    check_secure(url, config.tls.directory)
     addresses, directory = place_of(url, f"open({url!r})")
+    is_explicit = config is not None
+    config = _with_arguments(config or _config_of_environment(), name, tls, token)
+    if is_explicit and _has_variables():
+        uses_tls = addresses is not None and shared_path(addresses[0]) is None
+        _check_explicit(url, config, uses_tls=uses_tls)
+    else:
+        _check_tls(url, config)
     if is_ambiguous(url):
         logger.warning(
             "open(%r) creates the directory %s for an embedded node. Write './%s' to silence this "
@@ -110,21 +111,53 @@ def open(
             url,
             extra={"folkmoot_event": "directory"},
         )
-    return Cluster(addresses, directory, machines=classes, config=config)
+    return Cluster(addresses, directory and anchored(directory), machines=classes, config=config)
 
 
 if not TYPE_CHECKING:
     open = explained(open, {"open(timeout=)": "await cluster.wait_ready(timeout=5)"})
 
 
-def _config_of_environment() -> ClientConfig:
-    if not any(one.startswith("FOLKMOOT_") and one != URL_VARIABLE for one in os.environ):
-        return ClientConfig()
-    from folkmoot.settings.config_sources import (
-        client_from_environment,
-    )  # rarely needed, and not small
+def _has_variables() -> bool:
+    """Whether the settings parser, which is slow to import, has anything to read."""
+    return any(one.startswith("FOLKMOOT_") and one != URL_VARIABLE for one in os.environ)
 
-    return client_from_environment(os.environ)
+
+def _config_of_environment() -> ClientConfig:
+    return ClientConfig.from_environment() if _has_variables() else ClientConfig()
+
+
+def _with_arguments(
+    config: ClientConfig, name: str, tls: str | os.PathLike[str] | None, token: str
+) -> ClientConfig:
+    if name:
+        config = attrs.evolve(config, name=name)
+    if token:
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, token=token))
+    directory = anchored(os.fspath(tls or config.tls.directory))
+    if directory != config.tls.directory:
+        config = attrs.evolve(config, tls=attrs.evolve(config.tls, directory=directory))
+    return config
+
+
+def _check_tls(url: object, config: ClientConfig) -> None:
+    config.tls.check_token()
+    check_secure(url, config.tls.directory)
+
+
+def _check_explicit(url: object, config: ClientConfig, *, uses_tls: bool) -> None:
+    """Check a program's own `config=`, and report the variables that it hides."""
+    from folkmoot.settings import client_environment
+
+    hidden = client_environment.hidden_variables(config, uses_tls=uses_tls)
+    try:
+        _check_tls(url, config)
+    except (ConfigError, UsageError) as error:
+        if "FOLKMOOT_TLS_DIRECTORY" not in hidden:
+            raise
+        why = client_environment.explanation(hidden)
+        raise type(error)(f"{url!r} needs a certificate directory, and {why}") from None
+    client_environment.warn_once(hidden)
 
 
 @cache

@@ -45,6 +45,7 @@ _LIKE_AN_ADDRESS = re.compile(
     r"folkmoots?//|(//)?[^/]*[:,]|(localhost|\d+(\.\d+){3})/?$", re.IGNORECASE
 )
 """A slip in the scheme; a port, a scheme or a list at the beginning; a host that is no folder."""
+_HTTP = re.compile(r"https?://", re.IGNORECASE)
 _OTHER_SCHEME = re.compile(r"^(folkmoots?:?/*|(?!file:)[a-z][a-z0-9+.-]*://+|//)", re.IGNORECASE)
 
 
@@ -193,6 +194,13 @@ def _servers_in(url: str) -> str:
     parts = [_OTHER_SCHEME.sub("", part, count=1).strip("/") for part in listed]
     meant = SCHEME + ",".join(parts)
     with contextlib.suppress(UsageError):
-        if meant != url and addresses_of(meant):
+        if meant != url and (addresses := addresses_of(meant)):
+            servers = [parse_address(one) for one in addresses]
+            if _HTTP.match(url.strip()) and any(port != DEFAULT_PORT for _, port in servers):
+                usual = ",".join(format_address(host, DEFAULT_PORT) for host, _ in servers)
+                return (
+                    "clients do not use the HTTP port of the console or gateway: write "
+                    f"{SCHEME + usual!r}, or the server's client port if it is not {DEFAULT_PORT}"
+                )
             return f"write {meant!r} for the servers there"
     return ""

@@ -10,7 +10,9 @@ nothing grows without end and nothing is dropped in silence.
 
 from __future__ import annotations
 
+import importlib
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any
 
 import attrs
@@ -72,9 +74,15 @@ def _token(instance: object, attribute: attrs.Attribute[Any], value: object) -> 
 
 
 def _whole(value: Any, attribute: Any) -> Any:
-    """Convert a float such as 1e9 for an integer setting."""
-    is_whole = isinstance(value, float) and value.is_integer()
-    return int(value) if is_whole and "float" not in str(attribute.type) else value
+    """Convert a float such as 1e9 for an integer setting, and a timedelta for a duration."""
+    if "float" in str(attribute.type):
+        return _seconds(value) if attribute.name.endswith("_s") else value
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
+def _seconds(value: float | timedelta) -> float:
+    """Convert a duration. Type checkers accept a timedelta where a field names this directly."""
+    return value.total_seconds() if isinstance(value, timedelta) else value
 
 
 def _number(default: object, low: float, high: float) -> Any:
@@ -472,9 +480,15 @@ class NodeConfig:
 @instead({})
 @attrs.frozen(kw_only=True)
 class ClientConfig:
-    """A client's session and connection settings."""
+    """A client's session and connection settings.
 
-    session_timeout_s: float = _number(5.0, 0.01, 3600)
+    Durations are seconds or a `timedelta`. The constructor ignores environment variables; use
+    `from_environment()` to include them.
+    """
+
+    session_timeout_s: float = attrs.field(
+        default=5.0, converter=_seconds, validator=_Bounds(0.01, 3600)
+    )
     """The cluster expires the session after this long without a heartbeat. The client stops
     guarded code before then."""
     drift_margin: float = _number(0.1, 0.0, 0.5)
@@ -483,7 +497,9 @@ class ClientConfig:
     name: str = attrs.field(default="", validator=_text)
     """Client name shown by `describe()` and `status`. Defaults to the host name, program and
     process id."""
-    operation_timeout_s: float = _number(0.0, 0.0, 86_400)
+    operation_timeout_s: float = attrs.field(
+        default=0.0, converter=_seconds, validator=_Bounds(0.0, 86_400)
+    )
     """The default timeout of each request. 0 means no limit.
 
     It does not limit waits for a lock, leadership, job or event.
@@ -491,10 +507,16 @@ class ClientConfig:
     cluster: str = attrs.field(default="", validator=_text)
     """Expected cluster name. If set, the client rejects servers that report another name or
     none."""
-    connect_timeout_s: float = _number(2.0, 0.01, 600)
+    connect_timeout_s: float = attrs.field(
+        default=2.0, converter=_seconds, validator=_Bounds(0.01, 600)
+    )
     """Timeout for one connection attempt to one address."""
-    reconnect_delay_s: float = _number(0.02, 0.0, 60)
-    reconnect_delay_max_s: float = _number(1.0, 0.0, 600)
+    reconnect_delay_s: float = attrs.field(
+        default=0.02, converter=_seconds, validator=_Bounds(0.0, 60)
+    )
+    reconnect_delay_max_s: float = attrs.field(
+        default=1.0, converter=_seconds, validator=_Bounds(0.0, 600)
+    )
     """Bound on the delay between rounds of connection attempts. The delay doubles from the
     minimum to the maximum, with full jitter."""
     prefer_leader: bool = True
@@ -508,6 +530,25 @@ class ClientConfig:
     """Maximum operations waiting to be sent. Further operations fail with `Overloaded`."""
     limits: LimitsConfig = attrs.field(factory=LimitsConfig)
     tls: TlsConfig = attrs.field(factory=TlsConfig)
+
+    @staticmethod
+    def from_environment(**settings: Any) -> ClientConfig:
+        """Create a configuration from the `FOLKMOOT_*` variables and the given settings.
+
+        Args:
+            **settings: Arguments of `ClientConfig`. Each takes precedence over its variable.
+
+        Returns:
+            The configuration, for `open(config=...)`.
+
+        Raises:
+            ConfigError: A variable or a setting has an invalid value.
+            UsageError: There is no setting of that name.
+        """
+        # The parser is built from this module's classes, so it can be loaded only at run time.
+        parser = importlib.import_module("folkmoot.settings.client_environment")
+        config: ClientConfig = parser.combined(settings)
+        return config
 
 
 def limits_for_clients(limits: LimitsConfig) -> dict[str, int]:

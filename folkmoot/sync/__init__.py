@@ -63,7 +63,7 @@ def open(
     machines: Iterable[type[Machine]] = (),
     config: ClientConfig | None = None,
     name: str = "",
-    tls: str | os.PathLike[str] = "",
+    tls: str | os.PathLike[str] | None = "",
     token: str = "",
     require_url: bool = False,
 ) -> Cluster:
@@ -76,7 +76,7 @@ def open(
     Args:
         url: A cluster URL, `shared://PATH`, `memory://` or a data directory.
         machines: Custom state machines for an embedded or `shared://` server.
-        config: Client settings.
+        config: Client settings, usually from `ClientConfig.from_environment()`.
         name: The client name that others see in holder and waiter lists.
         tls: The directory with the client's certificates.
         token: A `CLUSTER:SECRET` token to use instead of a client certificate.

@@ -4,9 +4,14 @@ A TLS server cannot explain its refusal to a plaintext client. It closes or rese
 A proxy without a backend looks the same, so the advice is conditional.
 """
 
+import os
+
 TLS_HINT = "if the server uses TLS, set FOLKMOOT_TLS_DIRECTORY to your certificate directory"
+_HIDDEN = " (it is set, but config= hides it: use ClientConfig.from_environment())"
 
 
 def with_tls_hint(reason: str, *, is_plaintext: bool, has_reply: bool) -> str:
     """Return why a connection ended, with the advice if a missing certificate could explain it."""
-    return f"{reason}; {TLS_HINT}" if is_plaintext and not has_reply else reason
+    if not is_plaintext or has_reply:
+        return reason
+    return f"{reason}; {TLS_HINT}{_HIDDEN if os.environ.get('FOLKMOOT_TLS_DIRECTORY') else ''}"
