@@ -15,6 +15,7 @@ Steps 2 to 4 repeat if a comparison failed only on its encoding
 from __future__ import annotations
 
 import copy
+import inspect
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator, Mapping, MappingView
 from functools import partial
@@ -23,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, cast
 
 from folkmoot.core.client.command_collector import CommandCollector
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.open_transactions import TransactionBlock
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageError
@@ -108,7 +110,8 @@ class _Later(Waiter[Any]):
 class Transaction:
     """An atomic group of writes: `async with cluster.transaction() as t`.
 
-    The operations are sent when the block ends, unless it raises.
+    The operations are sent when the block ends, unless it raises. A write that is called directly
+    in the block is applied at once, and logs a warning.
     """
 
     def __init__(self, client: Client, timeout: Duration | None = None) -> None:
@@ -116,6 +119,7 @@ class Transaction:
         self._timeout = timeout
         self._steps: list[_Step] = []
         self._is_over = False
+        self._block = TransactionBlock()
 
     def do(
         self,
@@ -145,7 +149,7 @@ class Transaction:
         owner = getattr(method, "__self__", None)
         # Of any other function only the first command would be a part of the transaction.
         if not isinstance(owner, _OWNERS):
-            raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
+            raise self._not_a_method(operation)
         if getattr(owner, "_client", self._client) is not self._client:
             raise UsageError(f"do({operation!r}): this belongs to another cluster object")
         if options and options.get("timeout") is not None:
@@ -173,6 +177,19 @@ class Transaction:
             check = self._client.directory.command
             self._add((Outcome(Transaction.require, (one,)), check, (REQUIRE,), {"fence": one}))
 
+    def _not_a_method(self, given: object) -> UsageError:
+        text = f"do({given!r}): give the method itself: do(counter.add, 1)"
+        if callable(given) or inspect.iscoroutine(given):
+            return UsageError(text)
+        if not self._block.has_direct_write:
+            return UsageError(f"{text}. If you wrote a call there, it has already run")
+        error = UsageError(
+            f"{text}. The write that this block called directly has already run, outside the "
+            "transaction, and is not undone"
+        )
+        error.applied = "yes"
+        return error
+
     def _add(self, step: _Step) -> Outcome[Any]:
         if self._is_over:
             raise UsageError("this transaction has ended: create a new one")
@@ -182,6 +199,7 @@ class Transaction:
     async def __aenter__(self) -> Self:
         if self._is_over or self._steps:
             raise UsageError("this transaction was already entered: create a new one")
+        self._client.transactions.enter(self._block)
         return self
 
     async def __aexit__(
@@ -191,8 +209,12 @@ class Transaction:
         trace: TracebackType | None,
     ) -> None:
         self._is_over = True
+        transactions = self._client.transactions
+        transactions.leave(self._block)
         if error is None and self._steps:
-            await self._commit()
+            transactions.note_commit()
+            with transactions.unwatched():
+                await self._commit()
 
     async def _commit(self) -> None:
         """Send all, and wait. Raises what the operation raises that was refused."""

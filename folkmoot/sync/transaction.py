@@ -7,7 +7,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.errors import UsageError
 from folkmoot.sync.grant import Grant, counterpart_of
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Delivery
@@ -26,7 +25,8 @@ R = TypeVar("R")
 class Transaction:
     """An atomic group of writes: `with cluster.transaction() as t`.
 
-    The operations are sent when the block ends, unless it raises.
+    The operations are sent when the block ends, unless it raises. A write that is called directly
+    in the block is applied at once, and logs a warning.
     """
 
     def __init__(self, cluster: ClusterBase, timeout: Duration | None) -> None:
@@ -54,7 +54,7 @@ class Transaction:
         """
         owner = getattr(operation, "__self__", None)
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
-            raise UsageError(f"do({operation!r}): give the method itself: do(counter.add, 1)")
+            raise self._async._not_a_method(operation)  # noqa: SLF001 - its counterpart
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
         how = {name: counterpart_of(value) for name, value in options.items()}
         outcome: Outcome[R] = self._async.do(counterpart, *args, **how)

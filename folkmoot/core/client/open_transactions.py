@@ -6,11 +6,14 @@ the log, because `warnings.warn` would stop programs that treat warnings as erro
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from weakref import ref
 
 import attrs
 
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.session.resources import Target
 from folkmoot.transport.backend import caller
 
 
@@ -36,8 +39,21 @@ class OpenTransactions(dict[ref[TransactionBlock], object]):
         """Close a block. Idempotent."""
         self.pop(ref(block), None)
 
-    def note_write(self, kind: str, name: str, operation: object) -> None:
+    @contextmanager
+    def unwatched(self) -> Iterator[None]:
+        """Enclose writes that the library makes for the caller, and that need no warning."""
+        blocks = self._enclosing()
+        for block in blocks:
+            self.leave(block)
+        try:
+            yield
+        finally:
+            for block in blocks:
+                self.enter(block)
+
+    def note_write(self, target: Target, operation: object) -> None:
         """Warn if the caller is inside a block, once for each operation of a primitive."""
+        kind, name = target.type_name, target.name
         operation_name = str(getattr(operation, "__name__", operation))
         self._warn(
             (kind, operation_name),
@@ -55,10 +71,13 @@ class OpenTransactions(dict[ref[TransactionBlock], object]):
         )
 
     def _warn(self, subject: tuple[str, str], text: str) -> None:
-        me = caller()
-        blocks = [block for key, owner in self.copy().items() if owner is me and (block := key())]
+        blocks = self._enclosing()
         for block in blocks:
             block.has_direct_write = True
         if blocks and subject not in self._reported:
             self._reported.add(subject)
             loggers.client.warning("%s", text, extra={"folkmoot_event": "direct_write"})
+
+    def _enclosing(self) -> list[TransactionBlock]:
+        me = caller()
+        return [block for key, owner in self.copy().items() if owner is me and (block := key())]

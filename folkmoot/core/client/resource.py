@@ -478,6 +478,8 @@ class ResourceHandle:
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
         if self.client.unreported and fence is None:
             self.client.unreported.check_write()
+        if self.client.transactions:
+            self.client.transactions.note_write(self.target, operation)
         call = self.send(operation, *args, fence=fence)
         try:
             return await call.wait(timeout_s)

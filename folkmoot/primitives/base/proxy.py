@@ -67,6 +67,8 @@ class Proxy:
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
         if self._client.unreported and fence is None:
             self._client.unreported.check_write()
+        if self._client.transactions:
+            self._client.transactions.note_write(self._resource.target, operation)
         return self._resource.send(operation, *args, fence=fence).wait(timeout_s)
 
     def _read(

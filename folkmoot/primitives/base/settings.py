@@ -30,6 +30,7 @@ async def write_settings(
     timeout_s = None if timeout is None else seconds(timeout)
     if resource.client.unreported:
         resource.client.unreported.check_write()
+    resource.client.transactions.note_write(target, "configure")
     name = ConfigurableMachine.folkmoot_configure.__name__
     call = _ConfigureCall(resource, name, (dict(changes),), None)
     resource.client.issue(call)

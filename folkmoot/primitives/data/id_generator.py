@@ -61,7 +61,8 @@ class IdGenerator(Proxy):
         try:
             if not self._left:
                 rest: WriteOptions = {**options, "timeout": budget.seconds()}
-                self._left = await self.block(self._block, **rest)
+                with self._client.transactions.unwatched():  # an unused id does no harm
+                    self._left = await self.block(self._block, **rest)
         finally:
             self._fetching.release()
 

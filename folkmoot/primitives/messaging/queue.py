@@ -158,6 +158,8 @@ class Task(Grant, Generic[V]):
         Raises:
             NotHeld: The item was lost before it was acknowledged.
         """
+        if self._claim.client.transactions and self.held:
+            self._claim.client.transactions.note_write(self._claim.resource.target, "release")
         await super().release()
 
     async def fail(
