@@ -160,7 +160,8 @@ class Driver:
         self.core.connected(self.core.connector.number, self.now)
 
     def session(self, session_id: int = 7, sequence: int = 0, timeout_ms: int = 3000) -> None:
-        self.receive(FrameType.SESSION, session_id, timeout_ms, 10, sequence)
+        index = max(10, self.core.traffic.seen_index)  # a lower one would mean a rollback
+        self.receive(FrameType.SESSION, session_id, timeout_ms, index, sequence)
 
     def ready(self, **welcome: Any) -> Driver:
         """Connect and open a session; forget what was sent for that."""

@@ -51,6 +51,8 @@ class OwnCluster:
         self._expected_name = expected_name
         self._wrong_name = ""
         """The error message for the last server that reported another name."""
+        self._rollback = ""
+        """The error message, once the cluster has lost something that it had acknowledged."""
 
     def check_name(self, address: str, name: object, *, is_check: bool) -> None:
         """Raise RemoteProtocolError unless the server reports the expected cluster name, if any."""
@@ -119,6 +121,16 @@ class OwnCluster:
             if is_check:
                 self._stranger = address
 
+    def rolled_back(self, address: str, evidence: str) -> None:
+        """The cluster has an older history than the client has seen, so the client must end.
+
+        Its revisions and fencing tokens will be issued again, with other meanings.
+        """
+        self._rollback = (
+            f"the cluster at {address} was rolled back, as by restoring an older copy of its data "
+            f"directory ({evidence}): restart the application or call folkmoot.open() again"
+        )
+
     @property
     def to_check(self) -> list[str]:
         """The addresses that are still to be checked in this round."""
@@ -139,6 +151,8 @@ class OwnCluster:
 
     def why_to_end(self) -> OtherCluster | None:
         """Say why no attempt can help this client any more; None if one can."""
+        if self._rollback:
+            return OtherCluster(self._rollback)
         if self._stranger:
             return OtherCluster(
                 f"{self._stranger} belongs to another cluster than the other addresses: correct "
@@ -147,8 +161,9 @@ class OwnCluster:
         if self._foreign and self._foreign.issuperset(self.given):
             return OtherCluster(
                 self._wrong_name
-                or "a different cluster now answers at all of this client's addresses: restart the "
-                "application or call folkmoot.open() again. `folkmoot up` creates a new cluster on "
-                "every start; use `folkmoot up --data DIR` to keep one across restarts"
+                or "a different cluster now answers at all of this client's addresses, as after a "
+                "restore from a backup or a restart without the data directory: restart the "
+                "application or call folkmoot.open() again (`folkmoot up --data DIR` keeps a local "
+                "cluster)"
             )
         return None

@@ -43,7 +43,8 @@ class Ending:
         if self.cause == EXPIRED:
             return SessionExpired(f"{subject}: the session expired during the wait: {self.detail}")
         if self.cause == CLOSED:
-            return ClosedError(f"{subject}: the client is closed")
+            why = f" ({self.detail})" if self.detail else ""
+            return ClosedError(f"{subject}: the client is closed{why}")
         return end_of_resource(self.cause, self.detail, self.index, subject)
 
 

@@ -120,6 +120,8 @@ class SessionClient:
         """The connection on which the session was asked for, to resume it."""
         self._asked_at = 0.0
         """When it was last asked for, to open or to resume it."""
+        self._seen_before = 0
+        """The highest index seen before the request that the next SESSION frame answers."""
         self._handlers: dict[int, Callable[[float, list[object]], None]] = {
             FrameType.RESULTS: self._on_results,
             FrameType.EVENTS: self._on_events,
@@ -362,7 +364,7 @@ class SessionClient:
         session = self.session
         if session.id == 0:
             if session.asked_at is None:
-                session.asked_at = now
+                session.asked_at, self._seen_before = now, self.traffic.seen_index
             self._asked_at = now
             timeout_ms = max(1, round(self.config.session_timeout_s * 1000))
             self._sender.ask(now, FrameType.OPEN_SESSION, session.secret, timeout_ms, self.name)
@@ -376,7 +378,7 @@ class SessionClient:
         # One that is doomed is resumed to be closed: its missed events are not wanted.
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
         event_index, first = (_NOTHING, _NOTHING) if session.doomed else missed
-        self._asked_at = now
+        self._asked_at, self._seen_before = now, self.traffic.seen_index
         self.signs.asks_to_resume(now)
         self._sender.ask(
             now, FrameType.RESUME_SESSION, session.id, session.secret, event_index, first
@@ -432,6 +434,8 @@ class SessionClient:
         session, last = self.session, self.pipeline.last_sequence
         if self.bound or self.connector.is_waiting or session.id not in (0, session_id):
             raise RemoteProtocolError(f"SESSION {session_id}, which was not asked for")
+        if self._is_rolled_back(index, sequence):
+            return
         if session.doomed:
             self._sender.ask(now, FrameType.CLOSE_SESSION, session.id)
             return
@@ -459,6 +463,17 @@ class SessionClient:
         elif self._loss is not None:
             self.ask(self._loss)
             self._loss = None
+
+    def _is_rolled_back(self, index: int, sequence: int) -> bool:
+        """Check a SESSION frame, which reflects all that was committed before it was requested."""
+        if index < self._seen_before:
+            evidence = f"it is at revision {index}, and this client has seen {self._seen_before}"
+        elif sequence < self.pipeline.low_water:
+            evidence = "it has lost commands that it acknowledged to this client"
+        else:
+            return False
+        self.connector.addresses.cluster.rolled_back(self.connector.address, evidence)
+        return True
 
     def _on_session_ended(self, now: float, fields: list[Any]) -> None:
         session_id, reason, index = fields

@@ -22,7 +22,7 @@ from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
-from folkmoot.primitives.watching.callbacks import CLOSED, next_item
+from folkmoot.primitives.watching.callbacks import CLOSED, client_failure, next_item
 from folkmoot.primitives.watching.watch import BatchWatch, Watch, WatchBacklog, WatchEvent
 
 _ENTRY_BYTES = 250
@@ -212,7 +212,8 @@ class Follower:
             self._client.log_error(repr(self), error)
             self.close(error)
         finally:
-            self.close()
+            why = client_failure(self._client)
+            self.close(why and ClosedError(f"{self!r} is closed: {why}"))
 
     async def _follow_codec(self) -> None:
         """Decode again if the resource's codec record changes, which is no event of a watch."""

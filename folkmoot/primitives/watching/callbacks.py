@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 import anyio
@@ -62,18 +64,51 @@ async def next_item(
         delay_s = min(2 * delay_s, _DELAY_MAX_S)
 
 
-def check_callback(function: object) -> None:
-    """Raise UsageError unless calling `function` with one argument runs its body."""
+def client_failure(client: SessionDriver[Any]) -> FolkmootError | None:
+    """Return why the client has ended by itself, such as a restored cluster, if it has."""
+    return client.core.connector.addresses.why_to_end()
+
+
+class Calls:
+    """The calls of one callback, which code that they are waiting for must not wait for."""
+
+    def __init__(self) -> None:
+        self.awaited: list[Calls] = []
+
+    def begin(self) -> None:
+        """Mark the current task or thread, and the tasks that it starts, as this callback's."""
+        _CALLS.set(self)
+
+    @contextmanager
+    def waiting(self) -> Iterator[bool]:
+        """Enclose a wait for these calls. Yields False if that wait could never end."""
+        waiter = _CALLS.get() or Calls()
+        waiter.awaited.append(self)  # first, so that one of two racing threads sees the cycle
+        try:
+            reached = [self]
+            for calls in reached:
+                reached.extend(set(calls.awaited).difference(reached))
+            yield waiter not in reached
+        finally:
+            waiter.awaited.remove(self)
+
+
+_CALLS: ContextVar[Calls | None] = ContextVar("folkmoot_callback", default=None)
+
+
+def check_callback(function: object, *, takes_argument: bool = True) -> None:
+    """Raise UsageError unless calling `function`, with one argument or none, runs its body."""
     if not callable(function):
         raise UsageError(f"callback {function!r} is not callable: pass the function itself")
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise UsageError(f"callback {function!r} is a generator and would never run: remove yield")
     try:
-        inspect.signature(function, follow_wrapped=False).bind(None)
+        inspect.signature(function, follow_wrapped=False).bind(*[None] * takes_argument)
     except ValueError:
         pass  # some built-in functions have no signature
     except TypeError as error:
-        raise UsageError(f"callback {function!r} must accept one argument: {error}") from None
+        rule = "accept one argument" if takes_argument else "work without arguments"
+        raise UsageError(f"callback {function!r} must {rule}: {error}") from None
 
 
 @instead({"with": "async with resource.on_change(function):"})
@@ -81,7 +116,8 @@ class Callback:
     """A registered callback, returned by `on_change()` and `on_message()`.
 
     Await it, or enter it with `async with`, to wait until it is subscribed. It runs in its own task
-    until it or the cluster is closed. Leaving the block closes it and waits for a running call.
+    until it or the cluster is closed. Leaving the block closes it and waits for a running call,
+    unless that call is the one that leaves it.
     """
 
     def __init__(
@@ -94,6 +130,7 @@ class Callback:
         self._stream: Stream[Any] = stream
         self._function: Callable[[Any], object] = function
         self._is_closed = self._is_calling = False
+        self._calls = Calls()
         client.start_task(self._run)
         self._scope = anyio.CancelScope()
         self._started, self._finished = anyio.Event(), anyio.Event()
@@ -125,14 +162,18 @@ class Callback:
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
-        try:
-            if error is None or isinstance(error, Exception):
-                await self._finished.wait()
-        finally:
-            self._scope.cancel()
+        with self._calls.waiting() as can_wait:
+            if not can_wait:
+                return
+            try:
+                if error is None or isinstance(error, Exception):
+                    await self._finished.wait()
+            finally:
+                self._scope.cancel()
 
     async def _run(self) -> None:
         IN_CALLBACK.set(True)
+        self._calls.begin()
         try:
             with self._scope:
                 await self._stream.__aenter__()
@@ -141,7 +182,7 @@ class Callback:
                     await checkpoint()  # a backlog must not starve the session's heartbeats
                     await self._call(await next_item(self._stream, self._client))
         except CLOSED:
-            pass
+            self.error = client_failure(self._client)
         except Exception as error:  # noqa: BLE001 - it would end the client
             self.error = error
             self._client.log_error(repr(self), error)

@@ -344,7 +344,7 @@ def refuse(client: Driver, times: int) -> None:
     """So many servers in a row cannot decode what they get, and the next gives the session."""
     for _ in range(times):
         client.receive(FrameType.REFUSED, "protocol", "cannot be decoded")
-        client.reconnect(sequence=0)
+        client.reconnect(sequence=client.core.pipeline.low_water)
 
 
 def test_each_read_is_tried_three_times_before_it_ends_as_malformed() -> None:
