@@ -3,24 +3,80 @@
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar
 
+from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
-from folkmoot.primitives.watching.callbacks import CLOSED, Stream, check_callback, next_item
+from folkmoot.primitives.watching.callbacks import (
+    CLOSED,
+    Calls,
+    check_callback,
+    client_failure,
+    next_item,
+)
 from folkmoot.primitives.watching.watch import Asking
-from folkmoot.sync import thread
+from folkmoot.sync import inheritance, thread
+from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import Reader
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
+logger = loggers.client
+
+_NOT_INHERITED = (
+    "%r was registered before a fork, and does not run in the child, process %d: call "
+    "restart_after_fork() on its handle, or restart_after_fork(False) if that is intended"
+)
+_DEFERRED = (
+    "%r restarts only when process %d first uses a cluster, because gevent has yet to patch it: "
+    "call gevent.monkey.patch_all() at the top of the application to restart it at once"
+)
+
 
 def _async_error(function: object) -> UsageError:
     return UsageError(f"callback {function!r} is async: folkmoot.sync needs a regular function")
+
+
+class _Run:
+    """A callback's subscription and thread in one process."""
+
+    def __init__(self) -> None:
+        self.process = thread.this_process()
+        self.stream: Any = None
+        self.is_closed = False
+        self.calls = Calls()
+        self.finished = Lost()
+        self._reading = Asking()
+
+    @property
+    def is_here(self) -> bool:
+        return self.process is thread.this_process()
+
+    def close(self) -> None:
+        was_closed, self.is_closed = self.is_closed, True
+        if self.is_here and not was_closed:
+            thread.run_later(self._close)
+
+    async def _close(self) -> None:
+        if self.stream is not None:
+            self.stream.close()
+        self._reading.close()
+
+    async def subscribe(self) -> None:
+        if not self.is_closed:
+            await self.stream.__aenter__()
+
+    async def next(self, client: SessionDriver[Any]) -> object:
+        with self._reading.until_closed():
+            return await next_item(self.stream, client)
+        raise StopAsyncIteration
 
 
 @instead({"async with": "with resource.on_change(function):"})
@@ -28,7 +84,8 @@ class Callback:
     """A registered callback, returned by `on_change()` and `on_message()`.
 
     It runs in its own daemon thread until it or the cluster is closed. Leaving a `with` block
-    closes it and waits for a running call. A forked child does not inherit it.
+    closes it and waits for a running call, unless that call is the one that leaves it. It does not
+    run in a forked child without `restart_after_fork()`.
     """
 
     def __init__(self, reader: Reader[Any, T], function: Callable[[T], object]) -> None:
@@ -37,17 +94,19 @@ class Callback:
             raise _async_error(function)
         self.error: Exception | None = None
         """The error that ended the subscription, such as `ResourceDeleted`."""
+        self._reader = reader
         self._cluster = reader._cluster  # noqa: SLF001 - it takes over the reader
-        self._stream: Stream[Any] = reader._async  # noqa: SLF001
         self._function: Callable[[Any], object] = function
-        self._process = thread.this_process()
-        self._is_closed = False
-        self._reading = Asking()
-        self._finished = Lost()
+        self._restarts: bool | None = None
+        self._run = run = _Run()
+        run.stream = reader._async  # noqa: SLF001
         try:
-            self._cluster.run(self._stream.__aenter__)
-            self._client = self._cluster.session().cluster.client
-            self._process.host.starter(self._run, "folkmoot.sync callback")()
+            self._cluster.run(run.subscribe)
+            self._revision: int = getattr(run.stream, "revision", 0)
+            """The function has handled everything up to here."""
+            inheritance.watch_forks()
+            inheritance.RUNNING[self] = None
+            self._start(run)
         except BaseException:
             self.close()
             raise
@@ -55,54 +114,98 @@ class Callback:
     @property
     def is_closed(self) -> bool:
         """Whether the function will not be called again in this process."""
-        return self._is_closed or self._process is not thread.this_process()
+        return self._run.is_closed or not (self._run.is_here or self._restarts)
+
+    def restart_after_fork(self, enabled: bool = True) -> Self:
+        """Also run this callback in each forked child, such as a worker of `gunicorn --preload`.
+
+        In the child, a watch starts with a `Resync` that holds the current state. A topic continues
+        after the last message that the parent had handled. The parent's callback keeps running.
+
+        Args:
+            enabled: `False` keeps the callback in this process, without a warning in the children.
+
+        Returns:
+            This handle. In a child, it controls that child's callback.
+        """
+        self._restarts = bool(enabled)
+        if enabled and not self._run.is_closed:
+            inheritance.watch_forks(run_last=True)
+            inheritance.RUNNING[self] = None
+            self._after_fork(can_start=True)  # if this is already a child
+        return self
 
     def close(self) -> None:
         """Unsubscribe without waiting. A running call finishes, and may call this. Idempotent."""
-        if not self.is_closed:
-            self._is_closed = True
-            thread.run_later(self._close)
+        inheritance.RUNNING.pop(self, None)
+        self._run.close()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
-        is_interrupted = error is not None and not isinstance(error, Exception)
-        if self._process is thread.this_process() and not is_interrupted:
-            self._finished.wait()
+        run = self._run
+        if run.is_here and (error is None or isinstance(error, Exception)):
+            with run.calls.waiting() as can_wait:
+                if can_wait:
+                    run.finished.wait()
 
-    async def _close(self) -> None:
-        self._stream.close()
-        self._reading.close()
+    def _after_fork(self, *, can_start: bool) -> None:
+        if self._run.is_here:
+            return
+        if not self._restarts:
+            inheritance.RUNNING.pop(self, None)
+            if self._restarts is None:
+                self._warn(_NOT_INHERITED)
+        elif can_start:
+            self._run = _Run()
+            self._start(self._run)
+        else:
+            self._warn(_DEFERRED)
 
-    async def _next(self) -> object:
-        with self._reading.until_closed():
-            return await next_item(self._stream, self._client)
-        raise StopAsyncIteration
+    def _warn(self, text: str) -> None:
+        logger.warning(text, self, os.getpid(), extra={"folkmoot_event": "fork"})
 
-    def _run(self) -> None:
+    def _start(self, run: _Run) -> None:
+        # After a fork, the first call has yet to find out whether this process uses greenlets.
+        host = run.process.host if run.process.thread else detect_host()
+        host.starter(partial(self._deliver, run), "folkmoot.sync callback")()
+
+    def _deliver(self, run: _Run) -> None:
+        run.calls.begin()
         try:
-            with suppress(*CLOSED):
-                while not self.is_closed:
-                    self._call(self._cluster.run(self._next))
+            client = self._cluster.session().cluster.client
+            try:
+                if run.stream is None:
+                    run.stream = self._reader._continuation(self._revision)  # noqa: SLF001
+                    self._cluster.run(run.subscribe)
+                while run.is_here and not run.is_closed:
+                    self._call(run, self._cluster.run(partial(run.next, client)))
+            except CLOSED:
+                self.error = client_failure(client)
         except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
             self.error = error
-            self._client.log_error(repr(self), error)
+            self._log(error)
         finally:
-            self.close()
-            self._finished.set()
+            if run.is_here:  # or the function has forked, and this is the child
+                self.close()
+                run.finished.set()
 
-    def _call(self, item: object) -> None:
+    def _call(self, run: _Run, item: object) -> None:
         try:
-            if not self._is_closed and inspect.iscoroutine(result := self._function(item)):
+            if not run.is_closed and inspect.iscoroutine(result := self._function(item)):
                 result.close()
-                self._client.log_error(repr(self), _async_error(self._function))
+                self._log(_async_error(self._function))
         except Exception as error:  # noqa: BLE001 - the application's code
-            self._client.log_error(repr(self), error)
+            self._log(error)
+        self._revision = getattr(run.stream, "revision", 0)
+
+    def _log(self, error: Exception) -> None:
+        logger.error("%r has failed: %r", self, error, exc_info=error)
 
     def __repr__(self) -> str:
-        return f"<callback {self._function!r} on {self._stream!r}>"
+        return f"<callback {self._function!r} on {self._reader!r}>"
 
 
 class _HasWatch(Protocol[P, T]):

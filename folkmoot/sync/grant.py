@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeV
 from weakref import finalize
 
 from folkmoot.core.client.blocks import Statements
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
@@ -36,6 +37,7 @@ from folkmoot.primitives.base.guarded_grant import WrongFunction
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.locking import locks
 from folkmoot.primitives.messaging import queue, schedule
+from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
@@ -112,8 +114,13 @@ class Grant:
         """Register a callback for when `lost` is set. If it already is, the callback starts now.
 
         Args:
-            callback: Called without arguments in a new thread.
+            callback: Called without arguments in a new thread. An `async def` runs there in its
+                own asyncio event loop.
         """
+        try:
+            check_callback(callback, takes_argument=False)
+        except UsageError as error:  # raising would stop programs that never lose a grant
+            loggers.general.warning("%r.on_lost(): %s", self, error)
         self._body.lost.add(callback)
 
     def check(self) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import inspect
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from folkmoot.core.runtime import native
-from folkmoot.sync.host import Gate
+from folkmoot.sync.host import Gate, Host
 from folkmoot.sync.process import this_process
 
 if TYPE_CHECKING:
@@ -64,6 +67,20 @@ class Lost(Event):
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this in a new thread or greenlet once it is set; now, if it is."""
-        self._callbacks.append(this_process().host.starter(callback, "folkmoot on_lost"))
+        self._callbacks.append(
+            this_process().host.starter(partial(_call, callback), "folkmoot on_lost")
+        )
         if self._flag:
             self.set()
+
+
+def _call(callback: Callable[[], object]) -> None:
+    result = callback()
+    # A future already belongs to an event loop, which runs it.
+    if inspect.isawaitable(result) and not asyncio.isfuture(result):
+        # Always in a real thread: greenlets would share the running loop.
+        Host().starter(lambda: asyncio.run(_awaited(result)), "folkmoot on_lost")()
+
+
+async def _awaited(awaitable: Awaitable[object]) -> None:
+    await awaitable

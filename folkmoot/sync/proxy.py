@@ -299,6 +299,7 @@ class Reader(Generic[A, T]):
     def __init__(self, cluster: ClusterBase, make: Callable[[], A]) -> None:
         self._cluster = cluster
         self._run = cluster.run
+        self._make = make
         self._async = cluster.make(make)
         self._process = thread.this_process()
         self._got: tuple[T] | None = None
@@ -404,6 +405,10 @@ class Reader(Generic[A, T]):
             if self._reading is mine:
                 self._reading = None
             mine[1].set()
+
+    def _continuation(self, revision: int) -> A:
+        """Return a new counterpart for a forked child, whose parent has read up to `revision`."""
+        return self._cluster.make(self._make)
 
     def _item(self, item: Any) -> Any:
         """Return what the thread gets for an item of the counterpart."""

@@ -51,6 +51,11 @@ class Watch(Reader[_watch.Watch[C], C], Generic[C]):
         """
         return Callback(self, function)
 
+    def _continuation(self, revision: int) -> _watch.Watch[C]:
+        watch = super()._continuation(revision)
+        watch._initial = True  # noqa: SLF001 - a `Resync` covers the changes since the fork
+        return watch
+
 
 class StateChanges(Reader[observers.StateChanges, StateChange]):
     """An iterator over connection state changes, starting when it is entered."""
@@ -63,6 +68,11 @@ class Messages(Reader[topic.Messages[V], TopicItem[V]], Generic[V]):
     def revision(self) -> int:
         """The revision read so far. Pass it as `since=` to resume later."""
         return self._async.revision
+
+    def _continuation(self, revision: int) -> topic.Messages[V]:
+        messages = super()._continuation(revision)
+        messages._reader.restart(revision)  # noqa: SLF001 - its counterpart
+        return messages
 
 
 @attrs.frozen

@@ -96,10 +96,10 @@ def test_callback_uses_the_cluster_and_closes_itself(cluster):
 def test_callback_ends_with_its_resource_or_cluster(cluster):
     deleted, closed = cluster.map("m").on_change(print), cluster.topic("t").on_message(print)
     cluster.delete("m")
-    assert deleted._finished.wait(10)
+    assert deleted._run.finished.wait(10)
     assert isinstance(deleted.error, folkmoot.ResourceDeleted)
     cluster.close()
-    assert closed._finished.wait(10)
+    assert closed._run.finished.wait(10)
     assert (closed.is_closed, closed.error) == (True, None)
 
 
@@ -116,6 +116,7 @@ cluster = folkmoot.sync.open()
 table, seen = cluster.map("m"), queue.Queue()
 view = table.cached()
 handle = table.on_change(lambda change: seen.put(table.get(change.key)))
+handle.restart_after_fork(False)
 view.wait_for(table.set("a", 1))
 assert seen.get(timeout=20) == view["a"] == 1
 if not (child := os.fork()):
