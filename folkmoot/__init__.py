@@ -49,6 +49,7 @@ if TYPE_CHECKING:
         FolkmootError,
         GrantLost,
         LeadershipLost,
+        LeaseLost,
         LimitExceeded,
         LockLost,
         LockTimeout,
@@ -96,6 +97,7 @@ if TYPE_CHECKING:
     from folkmoot.node import Node
     from folkmoot.primitives.base.grant_proxy import Freed, Taken
     from folkmoot.primitives.base.guarded_grant import Grant
+    from folkmoot.primitives.base.lease import Lease, LeaseInfo
     from folkmoot.primitives.coordination.barrier import Barrier
     from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
     from folkmoot.primitives.coordination.election import (
@@ -193,6 +195,9 @@ __all__ = [
     "Latch",
     "Leader",
     "LeadershipLost",
+    "Lease",
+    "LeaseInfo",
+    "LeaseLost",
     "LimitExceeded",
     "LimitsConfig",
     "List",
@@ -336,6 +341,9 @@ _HOMES = {
     "Latch": "folkmoot.primitives.coordination.latch",
     "Leader": "folkmoot.primitives.coordination.election",
     "LeadershipLost": "folkmoot.core.errors",
+    "Lease": "folkmoot.primitives.base.lease",
+    "LeaseInfo": "folkmoot.primitives.base.lease",
+    "LeaseLost": "folkmoot.core.errors",
     "LimitExceeded": "folkmoot.core.errors",
     "LimitsConfig": "folkmoot.core.config",
     "List": "folkmoot.primitives.data.list",

@@ -54,6 +54,14 @@ from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.primitives.base.lease import (
+    Lease,
+    LeaseInfo,
+    create_lease,
+    find_lease,
+    list_leases,
+    revoke_lease,
+)
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.barrier import Barrier
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
@@ -113,6 +121,7 @@ class ResourceInfo:
 
 Resources = list[ResourceInfo]
 Names = list[str]
+Leases = list[LeaseInfo]
 
 
 @instead(
@@ -1021,6 +1030,65 @@ class Cluster:
         from folkmoot.api.hand_over import take_over
 
         return await take_over(self._client, offer, within, timeout)
+
+    async def lease(
+        self, ttl: Duration, *, label: str = "", timeout: Duration | None = None
+    ) -> Lease:
+        """Create a lease: an owner of grants and keys that outlives this client.
+
+        Args:
+            ttl: Seconds until it expires unless it is renewed, from 0.1 s to 30 days.
+            label: Text that identifies it in listings.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The lease. Pass it as `lease=`, and give its `id` to the process that continues.
+
+        Raises:
+            BadCommand: A server runs a release without leases.
+            LimitExceeded: The cluster or this identity has too many leases.
+        """
+        return await create_lease(self._client, ttl, label, timeout)
+
+    async def find_lease(self, lease_id: str, *, timeout: Duration | None = None) -> Lease:
+        """Continue with an existing lease, without renewing it.
+
+        Args:
+            lease_id: The lease's `id`.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The lease.
+
+        Raises:
+            LeaseLost: The lease has ended, or belongs to another cluster.
+            PermissionDenied: Another identity created the lease.
+            UsageError: The string is not a lease ID.
+        """
+        return await find_lease(self._client, lease_id, timeout)
+
+    async def leases(self, *, timeout: Duration | None = None) -> Leases:
+        """List the leases, oldest first. Under access rules, only an administrator sees all.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        return await list_leases(self._client, timeout)
+
+    async def revoke_lease(self, number: int, *, timeout: Duration | None = None) -> bool:
+        """Forcibly end a lease, as an administrator.
+
+        Its grants pass on immediately, as those of a lost holder. The holder keeps running until it
+        is notified, so it can overlap with the next; only fencing protects against that.
+
+        Args:
+            number: The lease's public number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the lease existed.
+        """
+        return await revoke_lease(self._client, number, timeout)
 
     async def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:
         """Return the connected server's view of the cluster. Works without a leader.

@@ -95,6 +95,7 @@ class HandOver:
     async def _end_code(self) -> None:
         """Cancel what is guarded, and wait until it has ended."""
         claims = [one for one in self._client.requests.all() if isinstance(one, Claim)]
+        claims = [one for one in claims if one.scope is None]  # leases outlive the client anyway
         self._waiting = [one for one in claims if not one.decided.done]
         for claim in self._waiting:  # their tasks keep waiting until the hand-over is decided
             claim.apply(Input.GIVE_UP)

@@ -12,7 +12,7 @@ message names the thing, the value, and what to do.
       Unavailable           certainly not applied; safe to retry
       OutcomeUnknown        sent, no answer: it may or may not have been applied
       SessionEnded          SessionExpired, SessionClosed
-      GrantLost             LockLost, LeadershipLost
+      GrantLost             LockLost, LeadershipLost, LeaseLost
       RemoteProtocolError   the peer's bytes were refused; that connection closes
       NotAMember            the cluster does not know this server, which stops
       StorageError          the server stops; StorageFull may also be the answer to a command, which
@@ -270,7 +270,7 @@ class GrantLost(FolkmootError):
     """
 
     code = "grant_lost"
-    applied = "maybe"
+    applied: Applied = "maybe"
 
     def __init__(self, message: str, *, cause: str = "", index: int = 0) -> None:
         super().__init__(message)
@@ -300,6 +300,12 @@ class LeadershipLost(GrantLost):
     """Leadership was lost, or a waiting candidate was removed."""
 
     code = "leadership_lost"
+
+
+class LeaseLost(GrantLost):
+    """The lease has expired or was revoked, and no longer owns anything."""
+
+    code = "lease_lost"
 
 
 class OperationTimeout(FolkmootError, TimeoutError):
@@ -404,6 +410,10 @@ BY_CODE: dict[str, type[FolkmootError]] = {error.code: error for error in _tree(
 
 assert len(BY_CODE) == len(_tree(FolkmootError)), "two errors share a wire code"
 
+LEASE_LOST_CODE = "folkmoot.lease_lost"
+"""LeaseLost on the wire. Custom machines may already use "lease_lost" for errors of their own."""
+BY_CODE[LEASE_LOST_CODE] = BY_CODE.pop(LeaseLost.code)
+
 
 def partly_done(error: FolkmootError, done: str) -> FolkmootError:
     """Return the error for a method of several commands that has failed after it had `done` some.
@@ -457,6 +467,13 @@ def text_of(error: BaseException, say: Callable[[BaseException], str] = str) -> 
         return f"{type(error).__name__}, whose text raised {type(failure).__name__}"
 
 
+def lease_refused(message: str, cause: str = "expired", index: int = 0) -> LeaseLost:
+    """Return LeaseLost for an operation that was not applied, rather than for a block."""
+    error = LeaseLost(message, cause=cause, index=index)
+    error.applied = "no"
+    return error
+
+
 def from_wire(code: str, message: str, data: object = None) -> FolkmootError:
     """Build the error that a server sent.
 
@@ -470,6 +487,8 @@ def from_wire(code: str, message: str, data: object = None) -> FolkmootError:
         return error
     if issubclass(kind, CommandError):
         return kind(message, data)
+    if kind is LeaseLost:
+        return lease_refused(message)
     if kind is StorageFull:  # The server's text is replicated state, so it is corrected here.
         message = message.replace(
             "(storage.reserve_bytes)", "(storage.reserve_bytes plus any extra space for compaction)"

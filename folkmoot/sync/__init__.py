@@ -26,6 +26,7 @@ from folkmoot.sync.generated import Cluster
 from folkmoot.sync.grant import Firing, Grant, Guarded, Locks, Task, Term
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
+from folkmoot.sync.lease import Lease
 from folkmoot.sync.reader import Consumer, Delivery, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.transaction import Transaction
@@ -39,6 +40,7 @@ __all__ = [
     "Grant",
     "Guarded",
     "HandOver",
+    "Lease",
     "Locks",
     "MapView",
     "Membership",

@@ -12,7 +12,7 @@ from datetime import tzinfo
 from types import EllipsisType, TracebackType
 from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from folkmoot.api.cluster import Names, Resources
+from folkmoot.api.cluster import Leases, Names, Resources
 from folkmoot.api.explanation import Explanation
 from folkmoot.core.client.stats import ClientStats
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -88,6 +88,7 @@ from folkmoot.sync.grant import (
 )
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
+from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
@@ -164,6 +165,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set a key. Watchers receive `Changed`.
@@ -176,6 +178,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             if_version: The version that the key must have. 0 requires the key to be absent.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
+            lease: Delete the key when this lease ends, as `owned` does for the session.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -193,6 +196,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
                 expires_at=expires_at,
                 if_version=if_version,
                 owned=owned,
+                lease=async_lease(lease),
                 **options,
             )
         )
@@ -233,6 +237,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it is absent.
@@ -244,6 +249,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
+            lease: Delete the key when this lease ends, as `owned` does for the session.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -251,7 +257,13 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """
         return self._run(
             lambda: self._async.create(
-                key, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+                key,
+                value,
+                ttl=ttl,
+                expires_at=expires_at,
+                owned=owned,
+                lease=async_lease(lease),
+                **options,
             )
         )
 
@@ -717,7 +729,12 @@ class Lock(Watchable, Entered[_lock.Lock]):
     """
 
     def hold(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
     ) -> Guarded[Grant]:
         """Hold the lock for the duration of a `with` block.
 
@@ -729,6 +746,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             A context manager that yields the grant.
@@ -739,12 +757,20 @@ class Lock(Watchable, Entered[_lock.Lock]):
         return Guarded(
             self._cluster,
             Grant,
-            lambda: self._async.hold(timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.hold(
+                timeout=timeout, ttl=ttl, label=label, lease=async_lease(lease)
+            ),
             f"{self!r}.hold()",
         )
 
     def acquire(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Wait for the lock and acquire it.
 
@@ -760,6 +786,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant, which carries the fencing token.
@@ -772,11 +800,22 @@ class Lock(Watchable, Entered[_lock.Lock]):
             LimitExceeded: The lock has too many waiters.
         """
         return obtain(
-            self._cluster, Grant, lambda: self._async.acquire(timeout=timeout, ttl=ttl, label=label)
+            self._cluster,
+            Grant,
+            lambda: self._async.acquire(
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                keep_place=keep_place,
+            ),
         )
 
-    def acquire_nowait(self) -> Grant:
+    def acquire_nowait(self, *, lease: Lease | None = None) -> Grant:
         """Acquire the lock only if it is free.
+
+        Args:
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             The grant.
@@ -785,7 +824,9 @@ class Lock(Watchable, Entered[_lock.Lock]):
             WouldBlock: The lock is not free, even if the caller is its holder.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
-        return obtain(self._cluster, Grant, lambda: self._async.acquire_nowait())
+        return obtain(
+            self._cluster, Grant, lambda: self._async.acquire_nowait(lease=async_lease(lease))
+        )
 
     def break_lock(
         self, *, token: int | None = None, timeout: Duration | None = None
@@ -914,7 +955,13 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
     """
 
     def read(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
     ) -> Guarded[Grant]:
         """Hold a shared lock for the duration of a `with` block.
 
@@ -926,6 +973,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             A context manager that yields the grant.
@@ -936,12 +985,23 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         return Guarded(
             self._cluster,
             Grant,
-            lambda: self._async.read(timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.read(
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                request_key=request_key,
+            ),
             f"{self!r}.read()",
         )
 
     def write(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
     ) -> Guarded[Grant]:
         """Hold the exclusive lock for the duration of a `with` block.
 
@@ -953,6 +1013,7 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             A context manager that yields the grant.
@@ -963,12 +1024,21 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         return Guarded(
             self._cluster,
             Grant,
-            lambda: self._async.write(timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.write(
+                timeout=timeout, ttl=ttl, label=label, lease=async_lease(lease)
+            ),
             f"{self!r}.write()",
         )
 
     def acquire_read(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Acquire a shared lock. Prefer `read()`, which releases it for you.
 
@@ -980,6 +1050,9 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant.
@@ -994,11 +1067,24 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         return obtain(
             self._cluster,
             Grant,
-            lambda: self._async.acquire_read(timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.acquire_read(
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                request_key=request_key,
+                keep_place=keep_place,
+            ),
         )
 
     def acquire_write(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Acquire the exclusive lock. Prefer `write()`, which releases it for you.
 
@@ -1007,6 +1093,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant.
@@ -1021,7 +1109,13 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         return obtain(
             self._cluster,
             Grant,
-            lambda: self._async.acquire_write(timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.acquire_write(
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                keep_place=keep_place,
+            ),
         )
 
     def downgrade(self, grant: Grant | None = None, *, timeout: Duration | None = None) -> None:
@@ -1133,6 +1227,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
     ) -> Guarded[Grant]:
         """Hold permits for the duration of a `with` block.
 
@@ -1145,6 +1241,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             A context manager that yields the grant.
@@ -1155,7 +1253,14 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         return Guarded(
             self._cluster,
             Grant,
-            lambda: self._async.hold(permits, timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.hold(
+                permits,
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                request_key=request_key,
+            ),
             f"{self!r}.hold()",
         )
 
@@ -1166,6 +1271,9 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Wait for permits and acquire them all at once.
 
@@ -1178,6 +1286,9 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             One grant for all the permits.
@@ -1192,14 +1303,26 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         return obtain(
             self._cluster,
             Grant,
-            lambda: self._async.acquire(permits, timeout=timeout, ttl=ttl, label=label),
+            lambda: self._async.acquire(
+                permits,
+                timeout=timeout,
+                ttl=ttl,
+                label=label,
+                lease=async_lease(lease),
+                request_key=request_key,
+                keep_place=keep_place,
+            ),
         )
 
-    def acquire_nowait(self, permits: int = 1) -> Grant:
+    def acquire_nowait(
+        self, permits: int = 1, *, lease: Lease | None = None, request_key: str | None = None
+    ) -> Grant:
         """Acquire permits only if they are available now.
 
         Args:
             permits: Number of permits, at least 1.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             One grant for all the permits.
@@ -1208,7 +1331,13 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             WouldBlock: The permits are not available.
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
-        return obtain(self._cluster, Grant, lambda: self._async.acquire_nowait(permits))
+        return obtain(
+            self._cluster,
+            Grant,
+            lambda: self._async.acquire_nowait(
+                permits, lease=async_lease(lease), request_key=request_key
+            ),
+        )
 
     def drain(self) -> Grant:
         """Acquire all available permits.
@@ -1360,7 +1489,12 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
     """
 
     def lead(
-        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
     ) -> Guarded[Term[V]]:
         """Lead for the duration of a `with` block.
 
@@ -1371,6 +1505,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
             value: A value that other clients can read, such as this candidate's address.
             priority: Higher priorities are elected first. A candidate never displaces the leader.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             A context manager that yields the term.
@@ -1381,12 +1516,20 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         return Guarded(
             self._cluster,
             Term,
-            lambda: self._async.lead(value=value, priority=priority, timeout=timeout),
+            lambda: self._async.lead(
+                value=value, priority=priority, timeout=timeout, lease=async_lease(lease)
+            ),
             f"{self!r}.lead()",
         )
 
     def acquire(
-        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Term[V]:
         """Become a candidate and wait to be elected.
 
@@ -1397,6 +1540,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
             value: A value that other clients can read, such as this candidate's address.
             priority: Higher priorities are elected first. A candidate never displaces the leader.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The leadership term.
@@ -1411,7 +1556,13 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         return obtain(
             self._cluster,
             Term,
-            lambda: self._async.acquire(value=value, priority=priority, timeout=timeout),
+            lambda: self._async.acquire(
+                value=value,
+                priority=priority,
+                timeout=timeout,
+                lease=async_lease(lease),
+                keep_place=keep_place,
+            ),
         )
 
     def run(
@@ -2555,7 +2706,13 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             lambda: self._async.put(value, priority=priority, delay=delay, key=key, **options)
         )
 
-    def take(self, *, timeout: Duration | None = None) -> Guarded[Task[V]]:
+    def take(
+        self,
+        *,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        request_key: str | None = None,
+    ) -> Guarded[Task[V]]:
         """Process the next item in a `with` block.
 
         The item is acknowledged if the block succeeds. If the block raises, the item fails as with
@@ -2563,6 +2720,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
 
         Args:
             timeout: Seconds to wait for an item. `None` means no limit.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             A context manager that yields the `Task`.
@@ -2572,7 +2731,12 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             TaskLost: The item was lost before the block ended.
         """
         return Guarded(
-            self._cluster, Task, lambda: self._async.take(timeout=timeout), f"{self!r}.take()"
+            self._cluster,
+            Task,
+            lambda: self._async.take(
+                timeout=timeout, lease=async_lease(lease), request_key=request_key
+            ),
+            f"{self!r}.take()",
         )
 
     def run(self, function: Callable[[Task[V]], object], *, ends_on_error: bool = False) -> None:
@@ -2588,7 +2752,14 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         job = call_under(self._cluster, function, Task)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
 
-    def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
+    def obtain(
+        self,
+        *,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
+    ) -> Task[V]:
         """Take the next item without guarding a block.
 
         Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
@@ -2596,6 +2767,9 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
 
         Args:
             timeout: Seconds to wait for an item. `None` means no limit.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The `Task` for the item.
@@ -2603,7 +2777,16 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Raises:
             TaskTimeout: No item arrived within the timeout.
         """
-        return obtain(self._cluster, Task, lambda: self._async.obtain(timeout=timeout))
+        return obtain(
+            self._cluster,
+            Task,
+            lambda: self._async.obtain(
+                timeout=timeout,
+                lease=async_lease(lease),
+                request_key=request_key,
+                keep_place=keep_place,
+            ),
+        )
 
     def get(self, *, timeout: Duration | None = None) -> V:
         """Take the next item and acknowledge it immediately.
@@ -4553,6 +4736,63 @@ class Cluster(ClusterBase):
         return self.run(
             lambda: self.session().cluster.take_over(offer, within=within, timeout=timeout)
         )
+
+    def lease(self, ttl: Duration, *, label: str = "", timeout: Duration | None = None) -> Lease:
+        """Create a lease: an owner of grants and keys that outlives this client.
+
+        Args:
+            ttl: Seconds until it expires unless it is renewed, from 0.1 s to 30 days.
+            label: Text that identifies it in listings.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The lease. Pass it as `lease=`, and give its `id` to the process that continues.
+
+        Raises:
+            BadCommand: A server runs a release without leases.
+            LimitExceeded: The cluster or this identity has too many leases.
+        """
+        return Lease(self, lambda: self.session().cluster.lease(ttl, label=label, timeout=timeout))
+
+    def find_lease(self, lease_id: str, *, timeout: Duration | None = None) -> Lease:
+        """Continue with an existing lease, without renewing it.
+
+        Args:
+            lease_id: The lease's `id`.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            The lease.
+
+        Raises:
+            LeaseLost: The lease has ended, or belongs to another cluster.
+            PermissionDenied: Another identity created the lease.
+            UsageError: The string is not a lease ID.
+        """
+        return Lease(self, lambda: self.session().cluster.find_lease(lease_id, timeout=timeout))
+
+    def leases(self, *, timeout: Duration | None = None) -> Leases:
+        """List the leases, oldest first. Under access rules, only an administrator sees all.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        return self.run(lambda: self.session().cluster.leases(timeout=timeout))
+
+    def revoke_lease(self, number: int, *, timeout: Duration | None = None) -> bool:
+        """Forcibly end a lease, as an administrator.
+
+        Its grants pass on immediately, as those of a lost holder. The holder keeps running until it
+        is notified, so it can overlap with the next; only fencing protects against that.
+
+        Args:
+            number: The lease's public number.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Returns:
+            Whether the lease existed.
+        """
+        return self.run(lambda: self.session().cluster.revoke_lease(number, timeout=timeout))
 
     def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:
         """Return the connected server's view of the cluster. Works without a leader.

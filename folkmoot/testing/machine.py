@@ -304,6 +304,17 @@ class MachineHarness:
         choice = session, request >> NUMBER_BITS
         return session not in self.ended and choice not in self.choices
 
+    folkmoot_attempt: int | None = None
+    """Always `None`: to a state machine, a lease is a session like any other."""
+
+    def folkmoot_was_released(self, session: int) -> bool:
+        """Return `False`: sessions end here as lost holders.
+
+        Args:
+            session: The session ID.
+        """
+        return False
+
     def is_overdue(self, session: int) -> bool:
         """Say whether the test has put the session into `overdue`."""
         return session in self.overdue

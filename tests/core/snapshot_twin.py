@@ -16,6 +16,7 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.protocol.client_frames import decode_operations
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.protocol.snapshot_data import ONE, Frozen, Items, RecordKey, RecordKind
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -71,8 +72,9 @@ class SnapshotTwin:
                     operations = decode_operations(group.payload)
                 except RemoteProtocolError:
                     operations = []
-                for at, (reference, name, args, *_) in enumerate(operations, index):
-                    self.entries[at] = Entry(batch.log_time, session, reference, name, args)
+                for at, operation in enumerate(operations, index):
+                    lease = acts_for_lease(operation) and LeaseScope(*operation[3]).lease
+                    self.entries[at] = Entry(batch.log_time, lease or session, *operation[:3])
             index += group.count
 
     def take(self, frozen: Frozen) -> None:
@@ -154,7 +156,7 @@ def expected_records(mux: Multiplexer) -> dict[RecordKey, bytes]:
     records: dict[RecordKey, bytes] = {(RecordKind.CORE, 0): core}
     for resource in mux.directory.resources.values():
         records[RecordKind.RESOURCE, resource.id] = record_of(resource, mux._deadlines)
-    for session in (*mux.sessions, *mux.sessions.leaving.values()):
+    for session in (*mux.sessions, *mux.sessions.leases, *mux.sessions.leaving.values()):
         records[RecordKind.SESSION, session.id] = record_of(session, mux._deadlines)
     return records
 

@@ -56,6 +56,7 @@ HOMES = {
     **dict.fromkeys(VIEWS, "folkmoot.sync.views"),
     **dict.fromkeys(["Callback", "Watchable"], "folkmoot.sync.callbacks"),
     "Proxy": "folkmoot.sync.proxy",
+    "Lease": "folkmoot.sync.lease",
     "ResourceHandle": "folkmoot.sync.resource",
     "HandOver": "folkmoot.sync.hand_over",
     "Transaction": "folkmoot.sync.transaction",
@@ -196,6 +197,7 @@ class Writer:
             "tzinfo": "datetime",
             "Proxy": "folkmoot.sync.proxy",
             "ClusterBase": "folkmoot.sync.proxy",
+            "async_lease": "folkmoot.sync.lease",
             "instead": "folkmoot.core.diagnostics.usage_hints",
         }
         self.variables: set[str] = set()
@@ -316,6 +318,8 @@ class Writer:
             if kind in CLASSES:
                 return f"return {kind}(self, lambda cluster: cluster.{called})"
             there = f"self.session().cluster.{called}"
+            if kind == "Lease":
+                return f"return Lease(self, lambda: {there})"
             me = "self"
             run = "self.run"
         else:
@@ -390,6 +394,7 @@ def _passed(arguments: ast.arguments) -> str:
     if arguments.vararg:
         given.append(f"*{arguments.vararg.arg}")
     given += [f"{one.arg}={one.arg}" for one in arguments.kwonlyargs]
+    given = ["lease=async_lease(lease)" if one == "lease=lease" else one for one in given]
     if arguments.kwarg:
         given.append(f"**{arguments.kwarg.arg}")
     return ", ".join(given)

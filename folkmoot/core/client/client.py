@@ -56,6 +56,7 @@ class Client(SessionDriver[ResourceHandle]):
             weakref.WeakValueDictionary()
         )
         self._directory = ResourceHandle(self, self.core.targets.directory)
+        self._directory.target.owner = weakref.ref(self._directory)
 
     def resource(
         self,

@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
+from weakref import WeakValueDictionary
 
 import anyio
 from anyio.abc import TaskGroup
@@ -105,6 +106,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self.requests = RequestTable(self.core.pipeline)
         self.requested = MultiMap[Request]()
         """Open claims, by resource and a weak reference to the task or thread that made them."""
+        self.leases: WeakValueDictionary[tuple[int, bytes], Request] = WeakValueDictionary()
+        """What is known of the leases in use, by number and secret."""
         self.guarding = TaskBlocks()
         self.stopped_blocks: set[Request] = set()
         """Lost grants whose blocks are still running."""
@@ -350,6 +353,11 @@ class SessionDriver(ABC, Generic[Handle]):
             self._is_turn_asked = True
             self._call_soon(self._take_turn)
 
+    def issue_urgent(self, call: Command) -> None:
+        """Queue a command from the client's own loop, even if the outbox is full."""
+        self.core.issue(call)
+        self._wakeup.set()
+
     def cancel(self, call: Command) -> None:
         """Ask the server to drop a command that was sent, because its caller has given up."""
         if call.sequence and not call.answered and self._running and not self._home.is_fork:
@@ -412,6 +420,24 @@ class SessionDriver(ABC, Generic[Handle]):
         """Call `pending.run_out()` after so long, unless it is done by then."""
         if self._timeouts.add(self._now() + timeout_s, pending) and self._timeouts.due < self._due:
             self._wakeup.set()
+
+    @staticmethod
+    def new_secret(size_bytes: int) -> bytes:
+        """Return random bytes that nobody can predict."""
+        return secrets.token_bytes(size_bytes)
+
+    def now(self) -> float:
+        """Return the time on the clock of deadlines. Safe from any thread, once it has started."""
+        return self._now()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it accepts operations."""
+        return self._running
+
+    def check_running(self) -> None:
+        """Raise unless the caller may issue operations."""
+        self._check()
 
     def check_process(self) -> None:
         """Raise UsageError in a fork of the process that entered the client. Any thread may ask."""

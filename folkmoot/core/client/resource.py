@@ -38,9 +38,10 @@ from folkmoot.core.errors import (
     SessionClosed,
     UsageError,
 )
+from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.core.session.resources import Target
@@ -180,7 +181,7 @@ class Call(Awaited, Command, Generic[R]):
         resource: ResourceHandle,
         name: str,
         args: tuple[Any, ...],
-        fence: tuple[int, int] | None,
+        fence: Scope | None,
     ) -> None:
         Command.__init__(self, resource.target, name, args, fence)
         self.resource = resource  # keeps the resource open until the answer is there
@@ -441,7 +442,7 @@ class ResourceHandle:
         operation: Operation[*Args, R],
         *args: *Args,
         timeout: Duration | None = None,
-        fence: Fence | tuple[int, int] | None = None,
+        fence: Fence | Scope | None = None,
     ) -> R: ...
     @overload
     async def command(
@@ -449,14 +450,14 @@ class ResourceHandle:
         operation: str,
         *args: object,
         timeout: Duration | None = None,
-        fence: Fence | tuple[int, int] | None = None,
+        fence: Fence | Scope | None = None,
     ) -> Any: ...
     async def command(  # type: ignore[misc]  # mypy does not match *Args with Any
         self,
         operation: Any,
         *args: Any,
         timeout: Duration | None = None,
-        fence: Fence | tuple[int, int] | None = None,
+        fence: Fence | Scope | None = None,
     ) -> Any:
         """Run a command. Without a timeout, it waits for as long as the session lasts.
 
@@ -493,17 +494,17 @@ class ResourceHandle:
         self,
         operation: Operation[*Args, R],
         *args: *Args,
-        fence: Fence | tuple[int, int] | None = None,
+        fence: Fence | Scope | None = None,
     ) -> Call[R]: ...
     @overload
     def send(
-        self, operation: str, *args: object, fence: Fence | tuple[int, int] | None = None
+        self, operation: str, *args: object, fence: Fence | Scope | None = None
     ) -> Call[Any]: ...
     def send(  # type: ignore[misc]  # mypy does not match *Args with Any
         self,
         operation: Any,
         *args: Any,
-        fence: Fence | tuple[int, int] | None = None,
+        fence: Fence | Scope | None = None,
     ) -> Call[Any]:
         """Issue a command without waiting. Commands are applied in the order issued.
 
@@ -525,7 +526,7 @@ class ResourceHandle:
         if self.target.deleted:
             raise self._deleted()
         name = name_of(operation, "command", self.machine)
-        call = self.call_type(self, name, args, None if fence is None else _pair(fence))
+        call = self.call_type(self, name, args, None if fence is None else _scope(fence))
         self.client.issue(call)
         return call
 
@@ -651,7 +652,11 @@ class ResourceHandle:
 ResourceHandle.call_type = Call
 
 
-def _pair(fence: object) -> tuple[int, int]:
+def _scope(fence: object) -> Scope:
+    return fence if type(fence) is LeaseScope else fence_pair(fence)
+
+
+def fence_pair(fence: object) -> tuple[int, int]:
     """Return (resource id, token). What is neither would end the connection, and come again."""
     pair = getattr(fence, "fence", fence)
     if type(pair) is tuple and [type(part) for part in pair] == [int, int]:

@@ -22,7 +22,8 @@ with index r comes after all events up to r.
 An OPERATION is `[resource, name, args]`, or `[resource, name, args, [fence resource id, fence
 token]]`. `resource` is the id, or, until the client has learned it, `[name, type, type version,
 configuration]`: open (or create) and do, in one entry. The answer to such a command is `[resource
-id, answer, note]` (note: nil, or how the configuration differs).
+id, answer, note]` (note: nil, or how the configuration differs). A command that acts for a lease
+has a `LeaseScope` in place of the fence (see `lease_scope.py`).
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from typing import Any, NoReturn
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError, text_of
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
+from folkmoot.core.protocol.lease_scope import is_lease_scope
 from folkmoot.core.types import plain_scalar
 from folkmoot.transport.codec import announced, count_parts, pack, pack_checked, unpack
 from folkmoot.transport.frame import encode_frame
@@ -256,7 +258,7 @@ def pack_operation(
 
 
 def weigh_operation(
-    name: str, args: Sequence[object], fence: tuple[int, int] | None = None
+    name: str, args: Sequence[object], fence: Sequence[object] | None = None
 ) -> tuple[bytes, int]:
     """An operation without its resource: what stands behind the resource in its array; and of how
     many parts its arguments consist (see `parts_max`).
@@ -409,8 +411,10 @@ def check_operation(operation: object) -> None:
         raise RemoteProtocolError(f"resource id {resource} is below zero")
     if len(operation) == 4:
         fence = operation[3]
-        if type(fence) is not list or tuple(map(type, fence)) != (int, int):
-            raise RemoteProtocolError("a fence is [resource id, token]")
+        if type(fence) is not list or (
+            tuple(map(type, fence)) != (int, int) and not is_lease_scope(fence)
+        ):
+            raise RemoteProtocolError("a fence is [resource id, token], or a lease scope")
 
 
 def error_fields(error: FolkmootError) -> list[Any]:

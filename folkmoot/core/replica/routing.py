@@ -112,6 +112,8 @@ class Router:
         self._expiry = SessionExpiry(raft)
         self.is_unsettled: Callable[[float], bool] = lambda now: False
         """Whether what is proposed now is to have FLAG_UNSETTLED."""
+        self.boot_id = b""
+        """Identifies the origin of `now`, if that clock also runs while this server is stopped."""
         self.dead_origins: set[str] = set()
         """Origins whose clients are all known to have died. Their sessions are closed once, before
         anything else is proposed, unless they wait for an heir or belong to a gateway.
@@ -249,6 +251,8 @@ class Router:
             due = self._expiry.due(self.multiplexer, now, has_entries=bool(groups))
             groups.extend(due)
         if groups:
+            if self.boot_id and self.multiplexer.sessions.leases.by_number:
+                groups[:0] = self._expiry.anchor(self.multiplexer, now, self.boot_id)
             self._propose(groups, now)
         if due:
             self._expiry.proposed()

@@ -19,6 +19,7 @@ from collections import deque
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft
+from folkmoot.core.state.leases import BOOT_TICK
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_expire
 
@@ -68,6 +69,19 @@ class SessionExpiry:
         if self._needs_tick(state, deadline):
             groups.append(Group(Kind.TICK, 1, b""))
         return groups
+
+    def anchor(self, state: Multiplexer, now: float, boot_id: bytes) -> list[Group]:
+        """Return the entry that must open this turn's batch to anchor the lease clock, if any.
+
+        Only a sole member's clock proves downtime: copies of one virtual machine share a boot ID.
+        """
+        raft = self._raft
+        if state.sessions.leases.clock.is_anchored or not raft.configuration.is_alone(
+            raft.state.node_id
+        ):
+            return []
+        anchor_ms = int(1000 * now) - raft.leader_time(now)
+        return [Group(Kind.TICK, 1, BOOT_TICK.pack(boot_id, anchor_ms))]
 
     def proposed(self) -> None:
         """What was due has been proposed."""

@@ -47,6 +47,7 @@ from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
+from folkmoot.core.server.boot_id import boot_id
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
@@ -289,6 +290,8 @@ class Server:
         self.replica.member_types.begins_list = True
         self.replica.local.trace, self.replica.timings.report = self._log_trace, self._log_slow
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
+        if self.clock is boot_clock:
+            self.replica.router.boot_id = boot_id()
         self._check_members(raft.configuration)
         if config.storage.memory_reserve_bytes:
             self.replica.free_memory = FreeMemory(self.replica.reserves.memory.plenty_bytes)

@@ -25,6 +25,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.protocol.event_kinds import UNESCAPED, ServerKinds
+from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.session.resources import Target, Targets
 from folkmoot.transport.codec import unpack
@@ -88,11 +89,18 @@ class EventChain:
                 if target is None:
                     if resource_id == DIRECTORY and kind == CODEC_KEY:
                         self._codec_changed(payload, index)
+                    elif resource_id == DIRECTORY and kind == LEASE_ENDED:
+                        new.append(self._lease_ended(payload, index))
                     continue  # otherwise its last holder has let it go
                 if kind == DELETED and payload is None:
                     self._targets.deleted(resource_id, target)
                 new.append(Event(target, index, UNESCAPED.get(kind, kind), payload))
         return count, size_bytes
+
+    def _lease_ended(self, payload: object, index: int) -> Event:
+        if type(payload) is not list or tuple(map(type, payload)) != (int, str):
+            raise RemoteProtocolError("the end of a lease is [lease number, cause]")
+        return Event(self._targets.directory, index, LEASE_ENDED, payload)
 
     def _codec_changed(self, payload: object, index: int) -> None:
         if type(payload) is not list or tuple(map(type, payload)) != (int, str):

@@ -41,6 +41,7 @@ from folkmoot.core.protocol.client_frames import (
     weigh_operation,
 )
 from folkmoot.core.protocol.codec_record import CodecClaim, CodecMismatch
+from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,
@@ -53,6 +54,9 @@ from folkmoot.core.session.error_messages import reword
 from folkmoot.core.session.resources import Target
 
 _body = attrgetter("body")
+
+Scope = tuple[int, int] | LeaseScope
+"""The fourth field of an operation: a fence, or the lease that it acts for."""
 
 
 class SentOperation:
@@ -82,7 +86,7 @@ class SentOperation:
         target: Target,
         name: str,
         args: tuple[object, ...],
-        fence: tuple[int, int] | None = None,
+        fence: Scope | None = None,
     ) -> None:
         self.target = target
         self.body, self.parts = weigh_operation(name, args, fence)
@@ -164,7 +168,7 @@ class Command(SentOperation):
         target: Target,
         name: str,
         args: tuple[object, ...],
-        fence: tuple[int, int] | None = None,
+        fence: Scope | None = None,
     ) -> None:
         SentOperation.__init__(self, target, name, args, fence)  # hot path: spares `super()`
         self.together: Sequence[Command] = ()
@@ -177,7 +181,7 @@ class Command(SentOperation):
         """The session under which it was sent."""
 
     def claim_codec(
-        self, encoding: Encoding, name: str, args: tuple[object, ...], fence: tuple[int, int] | None
+        self, encoding: Encoding, name: str, args: tuple[object, ...], fence: Scope | None
     ) -> None:
         """Attach a claim, and keep what is needed to encode the command again."""
         self.claim = CodecClaim(encoding.codec, follows=encoding.convert is not None)

@@ -178,8 +178,7 @@ class RequestTable:
     def publish(self, resource: object, index: int, kind: str, payload: Any) -> None:
         """Deliver an event to the requests that it concerns."""
         if type(payload) is list and payload and type(payload[0]) is int:
-            request = self.find(resource, payload[0])
-            if request is not None:
+            for request in tuple(self._rows.get(resource, {}).get(payload[0], ())):
                 request.on_event(index, kind, payload)
         for request in tuple(self._receivers.get(resource, ())):
             request.on_event(index, kind, payload)

@@ -94,6 +94,8 @@ class SessionClient:
         self.state = ConnectionState.SUSPENDED
         self.session = ClientSession(b"")
         self.bound = False
+        self.knows_leases = False
+        """Whether the latest server accepts a lease scope. An older one would disconnect."""
         self.due_at = -NEVER
         """When `tick` and `effects` must be called next, even if nothing happens. Until then `tick`
         does nothing.
@@ -353,6 +355,7 @@ class SessionClient:
             raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
         self.traffic.targets.support_codecs(CODEC_KEY in told)
         self._cancellations.is_supported = "cancel" in told
+        self.knows_leases = "leases" in told
         self.traffic.pipeline.renew_codec_claims()
         self.traffic.keep_to(limits, self._effects)
         self.signs.keep_to(limits)

@@ -141,6 +141,7 @@ class Applied:
     opened: list[Opened] = attrs.field(factory=list)
     kept: list[Kept] = attrs.field(factory=list)
     ended: list[Ended] = attrs.field(factory=list)
+    leases_ended: list[Ended] = attrs.field(factory=list)
     dirty: dict[int, None] = attrs.field(factory=dict)
     """Living sessions with new events, in the order in which they got the first one."""
     failed: list[ResourceFailed] = attrs.field(factory=list)

@@ -39,12 +39,14 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Gro
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
 from folkmoot.core.state.context import TOLD_MAX, EntryContext
 from folkmoot.core.state.entry_frame import EntryFrame
-from folkmoot.core.state.fencing import check_fence
+from folkmoot.core.state.fencing import check_scope
+from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.machine_faults import (
     FailingName,
     KnownFault,
@@ -87,7 +89,7 @@ class CommandRunner:
         self._changes = changes
         self._limits = limits
         self._together = TransactionRunner(
-            self._context, directory, changes, self._reach, self._fail, self._miss
+            self._context, directory, changes, self._apply_accepted, self._fail, self._miss
         )
 
     def apply(self, group: Group, index: int) -> None:
@@ -279,8 +281,8 @@ class CommandRunner:
         context, directory = self._context, self._directory
         context.resource = directory.itself
         reference, name, args = operation[:3]
-        if len(operation) == 4:
-            check_fence(context, directory, *operation[3])
+        if len(operation) == 4 and (lease := check_scope(context, directory, operation)):
+            return self._act_for(lease, session, operation)
         if type(reference) is list:
             return self._open_and_do(session, reference, name, args)
         if reference == DIRECTORY:
@@ -294,6 +296,35 @@ class CommandRunner:
         answer = carry(resource.call(context.for_machine(), name, args))
         if reference not in session.opened:
             directory.mark_open(resource, session.id)
+        return answer
+
+    def _apply_accepted(self, session: Session, operation: list[Any]) -> tuple[object, int]:
+        """Apply a command of a transaction, whose fence and lease were checked in its trial."""
+        if acts_for_lease(operation):
+            lease = self._sessions.leases.by_number[LeaseScope(*operation[3]).lease]
+            return self._act_for(lease, session, operation)
+        return self._reach(session, operation[:3])
+
+    def _act_for(self, lease: Lease, session: Session, operation: list[Any]) -> tuple[object, int]:
+        """Apply a session's command so that the machine sees it as the lease's.
+
+        The resource is opened for both: the lease owns what is in it, and the client uses its ID.
+        """
+        context, directory = self._context, self._directory
+        attempt = LeaseScope(*operation[3]).attempt
+        if attempt:
+            directory.follow_lease(lease, session.id)
+        context.lease, context.folkmoot_attempt = lease, attempt
+        if operation[0] != DIRECTORY:
+            context.session = lease.id
+        try:
+            answer = self._reach(session, operation[:3])
+        finally:
+            context.lease, context.folkmoot_attempt, context.session = None, None, session.id
+        resource = directory.referred_to(operation[0])
+        assert resource is not None, f"entry {context.index} succeeded without a resource"
+        if resource is not directory.itself and resource.id not in lease.opened:
+            directory.open_for_lease(context, resource, lease)
         return answer
 
     def _open_and_do(

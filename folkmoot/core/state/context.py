@@ -30,6 +30,7 @@ from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
+from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.machine_faults import (
     KnownFault,
     ResourceFailed,
@@ -138,20 +139,22 @@ class EntryContext(ReadContext):
         "bereft",
         "dirty",
         "effect",
+        "ending",
         "epoch",
         "failed",
         "first_index",
         "flooded",
+        "folkmoot_attempt",
         "handed",
         "is_first_release",
         "is_full",
         "journal",
         "known",
+        "lease",
         "levels",
         "overflowed",
         "publications",
         "published",
-        "replaced",
         "resource",
         "retained",
         "revoked",
@@ -189,8 +192,12 @@ class EntryContext(ReadContext):
         """Sessions over their bounds, each with the resources that told it something since, the one
         that overflowed it included, and whether that was discarded.
         """
-        self.replaced: list[Session] = []
-        """Sessions that another one has taken over in this entry."""
+        self.ending: list[tuple[Session, str]] = []
+        """Sessions and leases that end with this entry, and why. Their grants pass on at once."""
+        self.lease: Lease | None = None
+        """The lease in the scope of the current command."""
+        self.folkmoot_attempt: int | None = None
+        """See `Context.folkmoot_attempt`."""
         self.revoked: list[tuple[Session, str]] = []
         """Sessions that an administrator ends with this entry, and how."""
         self.audited: list[Audited] = []
@@ -299,6 +306,8 @@ class EntryContext(ReadContext):
         found = self._sessions.get(session)
         if found is None:
             return True
+        if found.is_lease:  # its holder need not be running
+            return False
         # Log time does not tell for how long there was no leader, and a sign of life from before
         # may come into the log afterwards.
         elected_at = self._sessions.floor
@@ -309,11 +318,21 @@ class EntryContext(ReadContext):
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which choice was made (see `Context.fulfilled`)."""
         choice, found = request >> NUMBER_BITS, self._sessions.get(session)
-        if choice and found is not None:
+        if choice and found is not None and not found.is_lease:
             self._changes.touch_session(found)
             found.choices[choice] = None
             if len(found.choices) > CHOICES_MAX:
                 del found.choices[next(iter(found.choices))]
+
+    def folkmoot_was_released(self, session: int) -> bool:
+        """Whether an ended session is a lease that its holder revoked."""
+        found = self._sessions.leaving.get(session)
+        return isinstance(found, Lease) and found.is_released
+
+    def end_later(self, session: Session, why: str) -> None:
+        """End a session or lease when the current entry is settled."""
+        self.ending.append((session, why))
+        self.unsettled = True
 
     def count_work(self, count: int) -> None:
         """Count work that no machine does, or that stays done whatever becomes of it."""
@@ -356,16 +375,16 @@ class EntryContext(ReadContext):
             self._forget_entry()
         if not keep and sessions and self._is_flooding():
             return
-        targets = (sessions,) if type(sessions) is int else sessions
-        if isinstance(targets, (set, frozenset)):
-            targets = sorted(targets)
+        targets: Iterable[int] = (sessions,) if type(sessions) is int else sessions  # type: ignore[assignment]
+        if self._sessions.leases.by_number or isinstance(targets, (set, frozenset)):
+            targets = self._addressees(targets)
         reached = self.publications.setdefault(resource_id, [])
         event = b""
         source = KEPT if keep else resource_id
         changes, is_ruled = self._changes, self._sessions.policy.is_on and not self._speaks_itself
         told, passed = self.told, 0
         try:
-            for target in targets:  # type: ignore[union-attr]
+            for target in targets:
                 session = self._sessions.get(target)
                 if session is None or (is_ruled and not self._may_hear(session)):
                     passed += 1
@@ -399,6 +418,19 @@ class EntryContext(ReadContext):
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
 
+    def _addressees(self, targets: Iterable[int]) -> list[int]:
+        """Return the addressees of an event in order, with each lease's followers in its place."""
+        found = sorted(targets) if isinstance(targets, (set, frozenset)) else list(targets)
+        leases = self._sessions.leases.by_number
+        if not leases or leases.keys().isdisjoint(found):
+            return found
+        sessions = [one for one in found if one not in leases]
+        if not self._speaks_itself:  # otherwise it goes to all that have the resource open
+            sessions += [
+                one for number in found if number in leases for one in leases[number].followers
+            ]
+        return list(dict.fromkeys(sessions))
+
     def _packed(self, kind: str, payload: object, *, keep: bool) -> bytes:
         """Return an event of the present resource as its sessions get it."""
         event = pack((self.resource.id, kind, payload))
@@ -424,9 +456,10 @@ class EntryContext(ReadContext):
         for resource in self.flooded.values():
             self.count_work(len(resource.sessions))
             for session in filter(None, map(self._sessions.get, sorted(resource.sessions))):
-                self._changes.touch_session(session)
-                session.events.lost[resource.id] = None
-                self._sessions.cut[session.id] = session
+                if not session.is_lease:
+                    self._changes.touch_session(session)
+                    session.events.lost[resource.id] = None
+                    self._sessions.cut[session.id] = session
         self.flooded.clear()
 
     def _may_hear(self, session: Session) -> bool:
@@ -709,6 +742,7 @@ class MachineContext:
         "clear_deadline",
         "clear_deadlines",
         "client_name",
+        "folkmoot_was_released",
         "fulfilled",
         "index",
         "is_overdue",
@@ -736,6 +770,7 @@ class MachineContext:
         self.lives = entry.lives
         self.is_overdue = entry.is_overdue
         self.fulfilled = entry.fulfilled
+        self.folkmoot_was_released = entry.folkmoot_was_released
         self.worked = entry.worked
         self.note = entry.note
         self.publish = entry.publish
@@ -757,6 +792,11 @@ class MachineContext:
     def epoch(self) -> int:
         """How often the cluster was made anew (see `Context.epoch`)."""
         return self._entry.epoch
+
+    @property
+    def folkmoot_attempt(self) -> int | None:
+        """The attempt of a command that acts for a lease (see `Context.folkmoot_attempt`)."""
+        return self._entry.folkmoot_attempt
 
     @property
     def unix_offset(self) -> int:

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied, Flooded
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.context import LOSS, EntryContext
 from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
@@ -65,7 +65,7 @@ class EntryFrame:
         self._directory = directory
         self._deadlines = deadlines
         self._changes = changes
-        self._ends = SessionEnd(context, sessions, changes)
+        self._ends = SessionEnd(context, sessions, changes, directory.itself)
 
     def begin(self, first_index: int, time: int) -> Applied:
         """Start a batch with this log time; return what its entries will be noted in."""
@@ -77,12 +77,24 @@ class EntryFrame:
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
         context.audited = self.applied.audited
         context.index = first_index
+        if self._sessions.leases.by_number:
+            self.expire_leases()
         if self._deadlines.count_all:
             self._fire(self._deadlines.due)
         if self._sessions.cut or self._sessions.leaving:
             self._go_on()
         context.effect = 0  # these were no command's
         return self.applied
+
+    def expire_leases(self) -> None:
+        """End the leases that are due, as many as one batch can afford."""
+        context, leases = self.context, self._sessions.leases
+        told_max = context.told + context.aside_max()
+        while context.told < told_max and (lease := leases.first()) is not None:
+            if leases.expiry(lease) > context.time:
+                return
+            self.end(lease, "expired")
+            context.count_work(LOSS)
 
     def relieve(self) -> None:
         """Make room where clients leave much unread: those that leave most are cut first.
@@ -170,8 +182,8 @@ class EntryFrame:
     def leave(self) -> None:
         """Settle what the entry left."""
         context = self.context
-        while context.replaced:
-            self.end(context.replaced.pop(), "closed")
+        while context.ending:
+            self.end(*context.ending.pop())
         while context.revoked:
             self.end(*context.revoked.pop(), early=True)
         while context.overflowed:

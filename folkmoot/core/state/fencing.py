@@ -1,14 +1,18 @@
-"""Fencing: a write that names a grant is refused once that grant has ended.
+"""Checks the fourth field of an operation: a fence, or a lease scope that may include one.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/state/commands.py`, before the command is
-applied. A FENCE is (resource id, token): what a lock has granted, or the term of a leader. Which
-tokens are held only the resource's machine knows (`Machine.holds_grant`).
+Pure: no I/O, no clock, no randomness. Called before the command is applied. A fence is
+(resource ID, token). Only the resource's machine knows which tokens are held
+(`Machine.holds_grant`).
 """
 
 from __future__ import annotations
 
+from typing import Any
+
 from folkmoot.core.errors import Fenced
+from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.resource_directory import Directory
 
 
@@ -21,3 +25,19 @@ def check_fence(context: EntryContext, directory: Directory, resource_id: int, t
         raise Fenced(
             f"the grant with token {token} of resource {resource_id} has ended: nothing was written"
         )
+
+
+def check_scope(context: EntryContext, directory: Directory, operation: list[Any]) -> Lease | None:
+    """Check an operation's lease and fence. Return the lease that it acts for, if any."""
+    reference, _, _, fields = operation
+    if len(fields) != SCOPE_FIELDS:
+        check_fence(context, directory, *fields)
+        return None
+    scope = LeaseScope(*fields)
+    lease = directory.check_lease(context, scope)
+    if scope.fence_resource is not None and scope.fence_token is not None:
+        check_fence(context, directory, scope.fence_resource, scope.fence_token)
+    resource = directory.referred_to(reference)
+    if resource is not directory.itself:
+        directory.check_open(resource, lease)
+    return lease

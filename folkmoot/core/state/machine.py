@@ -118,6 +118,26 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    @property
+    def folkmoot_attempt(self) -> int | None:
+        """`None`, unless the command acts for a lease. Internal to built-in machines.
+
+        A lease can repeat a request. The attempt is then a number that identifies one call, so that
+        a caller that gives up cannot withdraw a grant on which another call relies. 0 means that
+        the command is unconditional.
+        """
+        ...
+
+    def folkmoot_was_released(self, session: int) -> bool:
+        """Return whether an ended session is a lease that its holder revoked.
+
+        Internal to built-in machines.
+
+        Args:
+            session: The session ID.
+        """
+        ...
+
     def accept(self) -> None:
         """Declare that the command has passed validation and is about to change state.
 

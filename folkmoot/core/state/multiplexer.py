@@ -43,6 +43,7 @@ from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_initialize
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.protocol.lease_scope import LEASE_LEVEL
 from folkmoot.core.protocol.levels import PROGRAM, Levels, check_known, level_of
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
@@ -52,11 +53,12 @@ from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.entry_frame import DUE_MAX, EntryFrame
 from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import Journal, decode_loss_report
+from folkmoot.core.state.leases import BOOT_TICK
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory, deleted
-from folkmoot.core.state.restore import Restore, encode_core
+from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
 from folkmoot.core.state.sessions import (
     Session,
     SessionTable,
@@ -70,6 +72,11 @@ from folkmoot.core.types import OPERATOR_SUFFIX
 from folkmoot.transport.codec import is_plain, pack, unpack
 
 __all__ = ["Applied", "Ended", "Kept", "MachineFault", "Multiplexer", "Opened", "Results"]
+
+LEASE_TICK_MS = 1000
+"""The longest gap between entries while there are leases. A new leader continues log time from the
+latest entry, so this bounds the time that an election adds to a lease, beyond its own duration.
+"""
 
 
 class Multiplexer:
@@ -305,6 +312,9 @@ class Multiplexer:
         """
         due = self._deadlines.next()
         sessions = self.sessions
+        if (lease := sessions.leases.first()) is not None:
+            at = min(sessions.leases.expiry(lease), self.time + LEASE_TICK_MS)
+            due = at if due is None else min(at, due)
         if sessions.leaving or sessions.cut:
             at = self.time if sessions.cut else max(sessions.leave_at, self.time)
             return at if due is None else min(at, due)
@@ -408,6 +418,8 @@ class Multiplexer:
                 self._deadlines.snapshot(),
                 *([dict(self.levels)] if self.levels else []),
                 *self.sessions.policy.as_data(),
+                *[pack(lease.snapshot()) for lease in self.sessions.leases],
+                *lease_clock_data(self.sessions),
             ]
         )
 
@@ -428,10 +440,14 @@ class Multiplexer:
             self._frame.leave()
 
     def _tick(self, group: Group, index: int) -> None:
-        """Advance log time. A payload is the leader's corrected `unix_offset`."""
+        """Advance log time. A payload is a corrected `unix_offset`, or a lease clock's anchor."""
         if len(group.payload) == 8 and level_of(self.levels, PROGRAM) >= 3:
             self.unix_offset = int.from_bytes(group.payload, signed=True)
             self._frame.wall_time_changed()
+        elif len(group.payload) == BOOT_TICK.size and level_of(self.levels, PROGRAM) >= LEASE_LEVEL:
+            self.sessions.leases.clock.anchor(*BOOT_TICK.unpack(group.payload))
+            self._deadlines.is_earlier, self.sessions.leave_at = True, 0
+            self._frame.expire_leases()
 
     def _configuration(self, group: Group, index: int) -> None:
         """The members have changed; what matters here is what all of them know."""
@@ -445,6 +461,7 @@ class Multiplexer:
 
     def _initialize(self, group: Group, index: int) -> None:
         self.sessions.floor = self.time
+        self.sessions.leases.clock.begin_term()
         node_id, unix_ms = decode_initialize(group)
         offset = unix_ms - self.time if unix_ms else self._deadlines.unix_offset
         self.unix_offset = offset if group.payload else None
@@ -536,7 +553,7 @@ class Multiplexer:
         for left in self.sessions.leaving.values():
             self._changes.touch_session(left)
             left.early = False
-        for session in list(self.sessions):
+        for session in [*self.sessions, *self.sessions.leases]:
             self._frame.end(session, "restored")
         self.sessions.leave_at = 0
         self._frame.context.epoch = epoch

@@ -42,12 +42,13 @@ from folkmoot.core.protocol.levels import Shapes
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.state.access.authorizer import Authorizer
 from folkmoot.core.state.access.policy import CLIENT
-from folkmoot.core.state.access.policy_commands import PolicyCommands
 from folkmoot.core.state.access.quotas import Quotas, stored_bytes
 from folkmoot.core.state.codecs import CodecRecords
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
+from folkmoot.core.state.lease_commands import LeaseCommands
+from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.machine import (
     Machine,
     Registry,
@@ -86,6 +87,8 @@ OFFERED_MAX_MS = 600_000
 """It waits no longer for that one."""
 OPENED_MAX = 100_000
 """Resources that a session may have open. All of them hear so when it ends."""
+LEASE_OPENED_MIN = 8
+"""A lease with more resources open than this leaves those in which it owns nothing."""
 AHEAD_MAX = 100_000
 """A deletion waits for so many entries at most: a machine may want to stay for ever."""
 SEARCH_WORK_MAX = 20_000
@@ -117,7 +120,7 @@ class _NoRoom(CommandError):
     code = StorageFull.code
 
 
-class Directory(PolicyCommands):
+class Directory(LeaseCommands):
     """All named resources, by id and by name.
 
     - `resources` and `_by_name` hold the same objects; ids rise in the order of creation.
@@ -293,8 +296,7 @@ class Directory(PolicyCommands):
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_aside(resource, "hand_over", old.id, session.id, until)
         context.count_work(LOSS * len(names))  # only now: it is no reason to leave one out
-        context.replaced.append(old)
-        context.unsettled = True
+        context.end_later(old, "closed")
         return names
 
     @command
@@ -683,6 +685,23 @@ class Directory(PolicyCommands):
         session.opened[resource.id] = resource
         resource.sessions.add(session_id)
 
+    def open_for_lease(self, context: EntryContext, resource: Resource, lease: Lease) -> None:
+        """Mark a resource as open for a lease, and leave up to two that it no longer uses.
+
+        No client closes a lease's resources, so a long-lived one would otherwise keep every lock
+        that it ever took. Custom machines stay open: they need not report what a session owns.
+        """
+        self.mark_open(resource, lease.id)
+        for _ in range(2 if len(lease.opened) > LEASE_OPENED_MIN else 0):
+            oldest = next(iter(lease.opened.values()))
+            is_builtin = type(oldest.machine).__module__.startswith("folkmoot.")
+            counts = oldest.machine.owned_by(lease.id) if is_builtin else {}
+            if counts and not any(counts.values()):
+                self._leave(context, lease, oldest)
+            else:
+                lease.opened[oldest.id] = lease.opened.pop(oldest.id)
+        context.resource = resource
+
     def collect(self, resource_ids: set[int], context: EntryContext) -> None:
         """Remove those of the resources that no session has open and that have nothing to keep."""
         for resource_id in sorted(resource_ids):
@@ -728,6 +747,10 @@ class Directory(PolicyCommands):
     def numbered(self, resource_id: int) -> Resource | None:
         """Find a resource, the directory itself among them."""
         return self.itself if resource_id == DIRECTORY else self.resources.get(resource_id)
+
+    def referred_to(self, reference: Any) -> Resource | None:
+        """Find what the first field of an operation refers to: an ID, or a name with its type."""
+        return self.named(reference[0]) if type(reference) is list else self.numbered(reference)
 
     def _readable_name(self, context: ReadContext, resource_id: int) -> str:
         """Return the name of a resource; empty where the caller may not read it, or it is gone."""

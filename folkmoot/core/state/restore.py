@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import attrs
+
 from folkmoot.core.errors import (
     BadCommand,
     RemoteProtocolError,
@@ -30,10 +32,12 @@ from folkmoot.core.protocol.levels import Levels, check_known
 from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind, SnapshotSource
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.deadlines import Deadlines
+from folkmoot.core.state.leases import Lease, LeaseClock
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import UnknownType
+from folkmoot.core.state.session_state import LEASE_RECORD
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
@@ -156,7 +160,10 @@ class Restore:
         where = f"the snapshot up to entry {self.index}"
         check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
-        self._sessions.policy = Policy.of(more[2:])
+        policy = more[2:]
+        if policy and type(policy[-1]) is list:  # the last field of a policy is a dict
+            self._sessions.leases.clock = LeaseClock(*policy.pop())
+        self._sessions.policy = Policy.of(policy)
 
     def _take_resource(self, fields: list[Any]) -> None:
         if self._directory.named(fields[1]) or fields[0] in self._directory.resources:
@@ -211,9 +218,13 @@ class Restore:
         self._directory.broken[resource.id] = resource
 
     def _take_session(self, fields: list[object]) -> None:
-        session = Session.restore(fields, self._directory.resources, self._events)
-        if not session.ended and self._sessions.by_secret(session.secret_hash) is not None:
-            raise ValueError(f"session {session.id} has the secret of another")
+        session: Session
+        if fields[0] == LEASE_RECORD:
+            session = Lease.from_record(fields, self._directory.resources)
+        else:
+            session = Session.restore(fields, self._directory.resources, self._events)
+            if not session.ended and self._sessions.by_secret(session.secret_hash) is not None:
+                raise ValueError(f"session {session.id} has the secret of another")
         if session.ended:
             self._sessions.add_leaving(session)
         else:
@@ -275,4 +286,10 @@ def encode_core(
 ) -> bytes:
     """Make the record of the core."""
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
-    return pack([*fields, *sessions.policy.as_data()])
+    return pack([*fields, *sessions.policy.as_data(), *lease_clock_data(sessions)])
+
+
+def lease_clock_data(sessions: SessionTable) -> list[list[object]]:
+    """Return the lease clock as one field, or as none if it was never anchored."""
+    clock = sessions.leases.clock
+    return [] if clock == LeaseClock() else [list(attrs.astuple(clock))]

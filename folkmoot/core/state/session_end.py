@@ -11,9 +11,12 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from folkmoot.core.diagnostics.audit import Audited
+from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
 from folkmoot.core.state.context import LOSS, EntryContext
-from folkmoot.core.state.journal import OFFERED, UNREAD, EndedSession
+from folkmoot.core.state.journal import CLOSED, OFFERED, UNREAD, EndedSession
+from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 
@@ -21,7 +24,10 @@ from folkmoot.core.state.snapshot_freeze import Changes
 class SessionEnd:
     """Ends sessions."""
 
-    def __init__(self, context: EntryContext, sessions: SessionTable, changes: Changes) -> None:
+    def __init__(
+        self, context: EntryContext, sessions: SessionTable, changes: Changes, directory: Resource
+    ) -> None:
+        self._directory = directory
         self._context = context
         self._sessions = sessions
         self._changes = changes
@@ -37,17 +43,25 @@ class SessionEnd:
         why = reason
         if reason == "expired":
             why = UNREAD if early else OFFERED if session.heir is not None else reason
-        details = {"session": session.id, "client": session.client_name, "why": why}
-        applied.audited.append(Audited("session ended", session.identity, details, context.index))
+        kind = "lease" if session.is_lease else "session"
+        details = {kind: session.id, "client": session.client_name, "why": why}
+        applied.audited.append(Audited(f"{kind} ended", session.identity, details, context.index))
         context.journal.session_ended(EndedSession.of(session, context.time, why, context.index))
         self._changes.touch_session(session)
+        if isinstance(session, Lease):
+            session.is_released = reason == CLOSED
+            cause = "expired" if reason == "expired" else "revoked"
+            context.publish_for(
+                self._directory, session.followers, LEASE_ENDED, [session.id, cause]
+            )
         left = self._sessions.remove(session, early=early)
         self._changes.touch_session(left)
         context.dirty.pop(session.id, None)
         context.overflowed.pop(session.id, None)
         if not early or not left.opened:
             self.tell_resources(left, context.aside_max())
-        applied.ended.append(Ended(session.id, reason, context.index))
+        ended = applied.leases_ended if session.is_lease else applied.ended
+        ended.append(Ended(session.id, reason, context.index))
 
     def tell_resources(self, session: Session, told_max: int) -> None:
         """Tell machines that a session has ended: all, or as many as the batch has room for."""

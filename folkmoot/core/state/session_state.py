@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from typing import Any
+from typing import Any, ClassVar
 
 import attrs
 
@@ -18,6 +18,9 @@ from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.events import PendingEvents
 from folkmoot.core.state.resource import Resource
 from folkmoot.transport.codec import pack_checked, unpack
+
+LEASE_RECORD = "lease"
+"""The first field of a lease's record (`leases.py`). That of any other session is its ID."""
 
 
 @attrs.define(eq=False)
@@ -32,6 +35,8 @@ class Session:
       what it holds, so no resource hears of the end before.
     - It is touched before it is changed (see core/state/snapshot_freeze.py).
     """
+
+    is_lease: ClassVar[bool] = False
 
     id: int
     secret_hash: bytes = attrs.field(repr=False)
@@ -186,6 +191,8 @@ class Session:
     @staticmethod
     def encode(snapshot: list[Any]) -> bytes:
         """Make a record of a snapshot. All of it was checked as it came in."""
+        if snapshot[0] == LEASE_RECORD:
+            return pack_checked(snapshot)
         *fields, results, events, opened, choices, blocked, heir, taken = snapshot
         answers = [pack_checked(one) for one in results]
         return pack_checked([*fields, answers, events, opened, choices, blocked, heir, taken])

@@ -14,6 +14,9 @@ EXPIRY. A session's silence counts from its last sign of life or from the last I
 whichever is later: no session expires because of an election. A server finds out who is due with a
 heap of one item per session, whose time is never later than the true one; a sign of life is one
 assignment and does not touch it.
+
+LEASES are sessions without a connection (`leases.py`). `get` and `holder` find them too. They are
+not counted or iterated with the others, and expire by their own rule.
 """
 
 from __future__ import annotations
@@ -28,6 +31,7 @@ from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
 from folkmoot.core.state.deadlock import BlockedTasks
+from folkmoot.core.state.leases import Lease, LeaseTable
 from folkmoot.core.state.session_limit import Places
 from folkmoot.core.state.session_state import Session
 from folkmoot.transport.codec import pack, unpack
@@ -90,8 +94,11 @@ class SessionTable:
         self._by_secret: dict[bytes, Session] = {}
         self._heap: list[tuple[int, int]] = []
         self.places = Places(self._sessions, sessions_max)
-        self.get = self._sessions.get
-        """Return the living session with this id, or None."""
+        self.leases = LeaseTable()
+        self._owners: dict[int, Session] = {}
+        """Sessions and leases."""
+        self.get = self._owners.get
+        """Return the live session or lease with this ID, or None."""
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -101,7 +108,7 @@ class SessionTable:
 
     def holder(self, session_id: int) -> Session:
         """Return a session that has resources open: it lives, or is leaving."""
-        return self._sessions.get(session_id) or self.leaving[session_id]
+        return self._owners.get(session_id) or self.leaving[session_id]
 
     def charged_to(self, identity: str) -> Iterator[Session]:
         """Go through the sessions that count for an identity's quotas: those that leave, too. Else
@@ -120,7 +127,11 @@ class SessionTable:
         return self._by_secret.get(secret_hash)
 
     def add(self, session: Session) -> None:
-        """Add a new session."""
+        """Add a new session or lease."""
+        self._owners[session.id] = session
+        if isinstance(session, Lease):
+            self.leases.add(session)
+            return
         assert session.secret_hash not in self._by_secret, (
             f"session {session.id}: its secret is in use"
         )
@@ -144,6 +155,18 @@ class SessionTable:
 
     def remove(self, session: Session, *, early: bool = False) -> Session:
         """Take a session out, as it ends; return what is left of it, which is leaving."""
+        del self._owners[session.id]
+        session.ended = True
+        if isinstance(session, Lease):
+            self.leases.remove(session)
+        else:
+            self._remove_connected(session)
+        left = session.what_is_left(early=early)
+        self.add_leaving(left)
+        self.leave_at = 0
+        return left
+
+    def _remove_connected(self, session: Session) -> None:
         self.kept.size_bytes -= session.kept_bytes
         self.kept.sessions -= 1
         session.events.kept = KeptTotal()
@@ -154,24 +177,22 @@ class SessionTable:
             del self.by_identity[session.identity]
         self.cut.pop(session.id, None)
         self.blocked.remove_all(session)
-        session.ended = True
         self.places.left(session)
         if len(self._heap) > 2 * len(self._sessions) + _SMALL:
             self._heap = [(self.expiry(living), living.id) for living in self]
             heapq.heapify(self._heap)
-        left = session.what_is_left(early=early)
-        self.add_leaving(left)
-        self.leave_at = 0
-        return left
 
     def add_leaving(self, left: Session) -> None:
         """Keep what is left of a session."""
         self.leaving[left.id] = left
-        self._leaving_by_identity.setdefault(left.identity, {})[left] = None
+        if not left.is_lease:
+            self._leaving_by_identity.setdefault(left.identity, {})[left] = None
 
     def remove_leaving(self, left: Session) -> None:
         """Forget what was left of a session: all its resources have heard of its end."""
         del self.leaving[left.id]
+        if left.is_lease:
+            return
         del self._leaving_by_identity[left.identity][left]
         if not self._leaving_by_identity[left.identity]:
             del self._leaving_by_identity[left.identity]
@@ -185,7 +206,11 @@ class SessionTable:
 
         An election gives it no more time: no sign of life of it can be on its way.
         """
-        return session.last_seen + session.timeout_ms if session.early else 0
+        if not session.early:
+            return 0
+        if isinstance(session, Lease):
+            return self.leases.expiry(session)
+        return session.last_seen + session.timeout_ms
 
     def next_expiry(self) -> int | None:
         """Return the earliest expiry of all. Amortised O(log n) per sign of life."""

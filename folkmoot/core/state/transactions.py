@@ -40,8 +40,9 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, REQUIRE
+from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.state.answers import BadAnswer, carry, carry_error
-from folkmoot.core.state.fencing import check_fence
+from folkmoot.core.state.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import REFUSALS, deleted
@@ -83,9 +84,17 @@ class _TrialContext:
         self.index = self.time = self.session = 0
         self.client_name, self.lives = entry.client_name, entry.lives
         self.is_overdue = entry.is_overdue
+        self.folkmoot_attempt: int | None = None
         self.work = 0
         """Counted only for what is refused: a server that knows of a fault tries less."""
         self._entry = entry
+
+    def act_as_in(self, session: Session, operation: list[Any]) -> None:
+        """Become the context of a session's operation, which may act for a lease."""
+        self.session, self.folkmoot_attempt = session.id, None
+        if acts_for_lease(operation):
+            scope = LeaseScope(*operation[3])
+            self.session, self.folkmoot_attempt = scope.lease, scope.attempt
 
     def worked(self, count: int) -> None:
         self.work += count
@@ -197,6 +206,7 @@ class TransactionRunner:
         context, count, trial = self._context, len(operations), self._trial
         context.count_work(PART * count)
         trial.time, trial.session, trial.work = context.time, session.id, 0
+        trial.folkmoot_attempt = None
         plain = None if is_judged or context.known else _plain(session, operations)
         refused = self._try_plain(plain) if plain else self._try_all(_Plan(session, operations))
         if refused is None:
@@ -218,8 +228,8 @@ class TransactionRunner:
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
-                if resource is None:
-                    value, size_bytes = self._apply(session, operation[:3])  # its fence has held
+                if resource is None or (plain is None and acts_for_lease(operation)):
+                    value, size_bytes = self._apply(session, operation)
                 else:
                     if resource.touched < self._changes.period:
                         self._changes.touch_resource(resource)
@@ -306,6 +316,7 @@ class TransactionRunner:
             return self._do_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
         self._trial.index = context.index + 1 + position
+        self._trial.act_as_in(plan.session, operation)
         try:
             resource.call(self._trial, name, args)
         except _Accepted:
@@ -331,8 +342,9 @@ class TransactionRunner:
             draft = plan.tried[resource.name] = attrs.evolve(resource, machine=machine)
             positions = [min(commands), position]
         context = _DraftContext(self._context)
-        context.time, context.session = self._context.time, plan.session.id
+        context.time = self._context.time
         for at in positions:
+            context.act_as_in(plan.session, plan.operations[at])
             context.index, context.is_accepted = self._context.index + 1 + at, False
             draft.call(context, *plan.operations[at][1:3])
         self._trial.work += context.work
@@ -348,7 +360,7 @@ class TransactionRunner:
         if type(name) is FailingName:
             return directory.itself  # it is not tried, and its type may be unknown here
         if fence:
-            check_fence(context, directory, *fence[0])
+            check_scope(context, directory, plan.operations[position])
         if reference == DIRECTORY:
             if name != REQUIRE and name not in REFUSALS:
                 raise BadCommand(f"{name!r} of the directory is not done together with others")

@@ -38,6 +38,7 @@ import msgpack
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
+from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage.compaction_plan import to_rewrite
@@ -333,8 +334,8 @@ class Compaction:
         """Copy some entries of one client's frame, whose first entry is `first`."""
         ledger, deleted = self._frozen.ledger, self._deleted
         taken = [spans.take(index - first) for index in chunk]
-        resources = [reference for reference, _ in taken]
-        operations = [data for _, data in taken]
+        resources = [reference for reference, _, _ in taken]
+        operations = [data for _, data, _ in taken]
         if ledger.restated:
             for at, index in enumerate(chunk):
                 if index in ledger.restated:
@@ -353,7 +354,7 @@ class Compaction:
                     block.parts[at] = mask = self._mask(index)
                     operations[at] = self._trimmed(block.resources[at], operations[at], mask)
         block.times = [time] * len(block)
-        block.sessions = array("Q", [session]) * len(block)
+        block.sessions = array("Q", [lease or session for _, _, lease in taken])
         if deleted and not deleted.isdisjoint(resources):
             block = block.select([resource not in deleted for resource in resources])
         self._output.extend(block)
@@ -385,8 +386,8 @@ class OperationSpans:
         self._parser.read_array_header()
         self._next = 0
 
-    def take(self, position: int) -> tuple[int | None, bytes]:
-        """Return the resource's id (None: the operation names it) and the operation's bytes."""
+    def take(self, position: int) -> tuple[int | None, bytes, int]:
+        """Return the resource's ID (None if it is named), the bytes, and the lease or 0."""
         parser = self._parser
         while self._next < position:
             parser.skip()
@@ -397,7 +398,7 @@ class OperationSpans:
         reference = parser.unpack()
         parser.skip()
         parser.skip()
-        if fields != 3:
-            parser.skip()  # a fence
+        fence = parser.unpack() if fields != 3 else ()
+        lease = LeaseScope(*fence).lease if len(fence) == SCOPE_FIELDS else 0
         data = self._data[start : parser.tell()]
-        return (reference if type(reference) is int else None), data
+        return (reference if type(reference) is int else None), data, lease

@@ -21,7 +21,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
-K = TypeVar("K", str, tuple[int, int], tuple[int, int, int])
+K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int])
 
 _BUCKET = 512
 _ROUGH_MAX = 16384

@@ -169,10 +169,13 @@ def _check_reentry(claim: Claim) -> None:
     for other in client.guarding.enclosing():
         if not isinstance(other, Claim) or other.resource is not claim.resource:
             continue
-        if other.state in GRANTED and not client.is_overdue():
+        is_repeated = claim.scope is not None and other.key == claim.key  # by the same lease
+        if other.state in GRANTED and not is_repeated and not client.is_overdue():
             raise reentry_error(claim.title)
     for other in earlier:
         assert isinstance(other, Claim), f"{other!r} is not a claim"
+        if other.scope is not None:
+            continue  # the grant of a lease is meant to be released elsewhere
         if not other.token and not client.is_overdue():  # a signal handler interrupted the wait
             raise reentry_error(claim.title)
         if other.owner is None and other.is_held:

@@ -8,7 +8,7 @@ Other threads read `status`, which is replaced as a whole. `acquire.py` waits fo
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 from weakref import ref
 
 import attrs
@@ -28,6 +28,7 @@ from folkmoot.core.errors import (
     Unavailable,
 )
 from folkmoot.core.protocol.choice import next_request
+from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import (
     FINAL,
@@ -54,7 +55,7 @@ class ClaimKind:
     timeout: type[OperationTimeout]
     token: Callable[[Any], int]
     """Reads the token, or 0, from the answer to the opening command."""
-    withdraw: Callable[..., bool]
+    withdraw: Callable[..., object]
     """The command that ends a claim, waiting or held, as if it had never been used."""
     release: Callable[..., None] | None
     """The command that releases a grant. None means `withdraw`."""
@@ -78,6 +79,13 @@ UNUSED = Outcome(None)
 """Withdraw the claim."""
 
 
+class Lifetime(Protocol):
+    """What a grant ends with: the client's session, or a lease."""
+
+    def has_expired(self, period: int, /) -> bool:
+        """Whether the deadline of that session or period has passed. Safe from any thread."""
+
+
 class Claim(Request):
     """One claim of this client.
 
@@ -89,6 +97,8 @@ class Claim(Request):
     key: int
     call: Call[Any] | None
     timed: TimedWait | None = None
+    scope: LeaseScope | None = None
+    """For a claim of a lease: what each command on the grant must pass as its fence."""
 
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, *, part: int = 1, cursor: str = ""
@@ -119,7 +129,9 @@ class Claim(Request):
         self.on_lost: Callable[[], None] | None = None
         """Tells the block to stop. Called in the event loop; must not block or raise."""
         self.release_call: Call[Any] | None = None
-        self._session_id = 0
+        self._lifetime: Lifetime = client
+        self._period = 0
+        """The session that received the grant, or the period of its lease."""
         self._left: Waiter[None] | None = None
 
     # Safe from any thread
@@ -150,10 +162,15 @@ class Claim(Request):
         cursor = f"{self.cursor!r} of " if self.cursor else ""
         return f"the {self.kind.name} {cursor}{self.resource.name!r}"
 
+    @property
+    def opening_scope(self) -> LeaseScope | None:
+        """For a claim of a lease: what the command that requests it must pass as its fence."""
+        return None
+
     def loss(self) -> Ending | None:
         """Return why it was lost, even if the event loop has not noticed yet."""
         state, ending = self.status
-        is_late = ending is None and state in GRANTED and self.client.has_expired(self._session_id)
+        is_late = ending is None and state in GRANTED and self._lifetime.has_expired(self._period)
         ending = self.status[1] or (Ending(EXPIRED) if is_late else None)
         if ending is not None:
             self.is_loss_reported = True
@@ -161,7 +178,7 @@ class Claim(Request):
 
     def check(self) -> None:
         """Raise unless it is held."""
-        is_late = self.status[0] in GRANTED and self.client.has_expired(self._session_id)
+        is_late = self.status[0] in GRANTED and self._lifetime.has_expired(self._period)
         if is_late or self.status[0] is not State.HELD:  # read again: the loop may have run
             ending = self.loss()
             raise NotHeld(f"{self.title} was released") if ending is None else self.error(ending)
@@ -227,7 +244,9 @@ class Claim(Request):
         """Accept the grant that an answer or event reports, unless it was withdrawn since."""
         if self.status[0] is State.WAITING:
             assert self.call is not None, f"{self.title} was granted but never requested"
-            self.token, self._session_id = token, self.call.session_id
+            self.token = token
+            if self.scope is None:
+                self._period = self.call.session_id
             self.fence = (self.resource.resource_id, token)
             self.apply(Input.GRANT)
             if self.client.telemetry is not None:
@@ -363,7 +382,7 @@ class TransactionRelease(Call[Any]):
 
     def __init__(self, claim: Claim) -> None:
         operation, args = claim.release_command()
-        super().__init__(claim.resource, operation.__name__, args, None)
+        super().__init__(claim.resource, operation.__name__, args, claim.scope)
         self._claim = claim
 
     async def run(self) -> None:

@@ -108,6 +108,10 @@ class HeldMachine(WatchedMachine):
         Returns:
             The fencing token, or 0 if nothing was granted yet.
         """
+        if context.folkmoot_attempt is not None and (
+            repeated := self._grants.repeat(context, request, timeout_ms, part)
+        ):
+            return repeated.token
         value = label.encode()
         if self._grants.inherited:
             claim = self._grants.adopt(context, request, part, value, ttl_ms)
@@ -225,10 +229,14 @@ class HeldMachine(WatchedMachine):
             Whether the claim existed.
         """
         claim = self._grants.find(context.session, request)
-        if claim is not None:
-            context.accept()
+        if claim is None:
+            return False
+        context.accept()
+        if claim.token and context.folkmoot_attempt not in (None, 0, claim.attempt):
+            self._grants.remind(context, claim)  # it stays: another call may rely on the grant
+        else:
             self._end(context, claim)
-        return claim is not None
+        return True
 
     @command
     @frees
@@ -328,7 +336,8 @@ class HeldMachine(WatchedMachine):
         super().session_ended(context, session)
         lost = self._grants.drop_session(context, session)
         if lost:
-            self.freed(context, lost, "expired")
+            is_released = context.folkmoot_was_released(session)
+            self.freed(context, lost, "released" if is_released else "expired")
         self.grant_next(context)
 
     @property

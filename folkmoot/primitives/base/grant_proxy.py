@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack
 import attrs
 
 from folkmoot.core.client.blocks import Statements
+from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import left_elsewhere
 from folkmoot.core.errors import GrantLost, NotHeld, OperationTimeout, UsageError
 from folkmoot.core.types import Duration
@@ -28,6 +29,8 @@ from folkmoot.primitives.base.acquire import (
 from folkmoot.primitives.base.claim import Claim, ClaimKind
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, SharedMachine
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.base.lease import Lease, state_of
+from folkmoot.primitives.base.lease_claim import LeaseRequest, obtain_for_lease, request_for
 from folkmoot.primitives.base.options import ReadOptions, time_to_live
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.watching.callbacks import Watchable
@@ -189,6 +192,8 @@ class Held(Proxy):
         grant.check()
         if not ttl:
             raise UsageError(f"extend(ttl={ttl!r}): pass a number of seconds above zero")
+        if claim_of(grant).scope is not None:
+            raise UsageError(f"{grant!r} ends with its lease: call lease.renew() to extend it")
         operation = HeldMachine.folkmoot_add_ttl if add else HeldMachine.extend
         await self._resource.command(operation, grant.token, time_to_live(ttl), timeout=timeout)
 
@@ -212,13 +217,34 @@ class Held(Proxy):
         timeout: Duration | None,
         *args: object,
         part: int = 1,
+        lease: Lease | LeaseRequest | None = None,
     ) -> Grant:
         """Claim a part by a command that takes (request, timeout_ms, *args), and wait for it."""
+        if lease is not None:
+            return await self._obtain_for(lease, operation, timeout, args, part)
         resource, claim = self._resource, self._new_claim(part)
         await Acquisition(claim, timeout).obtain(
             lambda ms: resource.send(operation, claim.key, ms, *args)
         )
         return Grant(claim)
+
+    async def _obtain_for(
+        self,
+        lease: Lease | LeaseRequest,
+        operation: Callable[..., int],
+        timeout: Duration | None,
+        args: tuple[object, ...],
+        part: int,
+    ) -> Grant:
+        resource, words = self._resource, self._words
+        request = lease
+        if not isinstance(request, LeaseRequest):
+            request = request_for(state_of(request, self._client), is_exclusive=words.is_exclusive)
+
+        def send(claim: Claim, timeout_ms: int | None) -> Call[int]:
+            return resource.send(operation, claim.key, timeout_ms, *args, fence=claim.opening_scope)
+
+        return Grant(await obtain_for_lease(resource, words, request, send, timeout, part=part))
 
     def _hold(
         self,
@@ -226,10 +252,11 @@ class Held(Proxy):
         timeout: Duration | None,
         *args: object,
         part: int = 1,
+        lease: Lease | None = None,
     ) -> Guarded[Grant]:
         """Return what `async with` enters: it obtains a part, and gives it back."""
         return Guarded(
-            lambda: self._obtain(operation, timeout, *args, part=part),
+            lambda: self._obtain(operation, timeout, *args, part=part, lease=lease),
             f"{self!r}.{operation.__name__}()",
         )
 

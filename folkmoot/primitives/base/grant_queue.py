@@ -17,6 +17,10 @@ rank, or it holds the grant and has a token. Its owner hears, in the log's order
     revoked    [request, token, cause]   the holder is asked to give it up; it still holds
 
 A claim that is granted by its own entry hears so in that entry's answer and not as an event.
+
+A lease may REPEAT a request, from any process, and then continues the same claim. Several calls
+may thus share one claim, so they also hear when one of them ends it: `ended` with the cause
+"released" for a grant, and `timed_out` for a wait.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.errors import BadCommand, LimitExceeded
+from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.machine import Context
 from folkmoot.core.util.sorted_keys import SortedKeys
@@ -89,6 +93,8 @@ class Claim:
     """How much of the whole it wants, or holds."""
     ttl_ms: int = 0
     """So long it may hold; then it is asked to go. 0: for ever."""
+    attempt: int = 0
+    """For a lease: the only call that has requested it, or 0 once another has repeated it."""
 
     @property
     def size_bytes(self) -> int:
@@ -96,7 +102,13 @@ class Claim:
         return CLAIM_BYTES + len(self.value)
 
 
-_fields = attrgetter(*(field.name for field in attrs.fields(Claim)))
+_released_fields = attrgetter(*(field.name for field in attrs.fields(Claim)[:-1]))
+
+
+def _fields(claim: Claim) -> tuple[object, ...]:
+    """Return a claim's record. Without an attempt, members of earlier releases can read it."""
+    fields: tuple[object, ...] = _released_fields(claim)
+    return (*fields, claim.attempt) if claim.attempt else fields
 
 
 @attrs.define
@@ -252,7 +264,7 @@ class GrantQueue:
         self.last_order = max(context.index, self.last_order + 1)
         claim = Claim(
             *(self.last_order, session, request, context.time, None, priority, 0),
-            *(value, part, ttl_ms),
+            *(value, part, ttl_ms, context.folkmoot_attempt or 0),
         )
         self._enter(claim)
         if is_free:
@@ -263,6 +275,40 @@ class GrantQueue:
                 claim.until = context.time + timeout_ms
                 context.set_deadline(_deadline_key(claim), claim.until)
         return claim
+
+    def repeat(
+        self, context: Context, request: int, timeout_ms: int | None, part: int = 1
+    ) -> Claim | None:
+        """Continue the calling lease's claim with this request number, if there is one.
+
+        A waiter keeps its place and gets the new timeout.
+        """
+        claim = self.find(context.session, request)
+        if claim is None:
+            return None
+        if claim.part != part:
+            raise ConditionFailed(
+                f"lease {claim.session} already holds or awaits a different amount with this "
+                "request: release that first, or use another request_key"
+            )
+        context.accept()
+        if claim.attempt != context.folkmoot_attempt:
+            claim.attempt = 0
+        if claim.token:
+            self.remind(context, claim)
+        elif timeout_ms is None:
+            claim.until = None
+            context.clear_deadline(_deadline_key(claim))
+        else:
+            claim.until = context.time + timeout_ms
+            context.set_deadline(_deadline_key(claim), claim.until)
+        return claim
+
+    def remind(self, context: Context, claim: Claim) -> None:
+        """Repeat the request to release a lease's grant, which no client may have received."""
+        if claim.until is not None:
+            fields = [claim.request, claim.token, "asked to release"]
+            context.publish(claim.session, "revoked", fields, keep=True)
 
     def grant_next(self, context: Context, note: object = None) -> Claim | None:
         """Grant to the first in the queue, if its part is free, and tell its owner."""
@@ -293,6 +339,8 @@ class GrantQueue:
         self.remove(context, claim)
         if claim.token:
             context.note("released", claim.session, claim.token)
+        if context.folkmoot_attempt is not None:
+            tell_lease_of_release(context, claim.session, claim.request, claim.token)
 
     def hand_over(self, context: Context, claim: Claim, heir: int, until: int) -> None:
         """Give what is held to another session, under a new token, until a task there asks for it,
@@ -447,8 +495,9 @@ class GrantQueue:
             self.remove(context, claim)
         context.worked(len(claims))
         lost = [claim for claim in claims if claim.token]
+        what = "released" if context.folkmoot_was_released(session) else "lost"
         for claim in lost:
-            context.note("lost", session, claim.token)
+            context.note(what, session, claim.token)
         return lost
 
     def on_deadline(self, context: Context, key: str) -> None:
@@ -543,6 +592,14 @@ class GrantQueue:
 HEIR = "heir:"
 _DEADLINE = "wait:"
 _HOLDING = "hold:"
+
+
+def tell_lease_of_release(context: Context, lease: int, request: int, token: int) -> None:
+    """Tell other calls that share a lease's claim that it was released or withdrawn."""
+    if token:
+        context.publish(lease, "ended", [request, token, "released"], keep=True)
+    else:
+        context.publish(lease, "timed_out", [request], keep=True)
 
 
 def _from_first_release(last_order: int, last_token: int, claims: list[list[Any]]) -> list[Any]:

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 import attrs
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
-from folkmoot.core.client.resource import Operation
+from folkmoot.core.client.resource import Call, Operation
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ElectionTimeout,
@@ -38,7 +38,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import Duration, integer
-from folkmoot.primitives.base.acquire import Acquisition, held_by_client
+from folkmoot.primitives.base.acquire import held_by_client
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import held_words
 from folkmoot.primitives.base.guarded_grant import (
@@ -47,6 +47,8 @@ from folkmoot.primitives.base.guarded_grant import (
     call_with,
     check_function,
 )
+from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.election_machine import (
@@ -191,8 +193,10 @@ class Term(Grant, Generic[V]):
             NotHeld: The term has ended.
         """
         data = _encode(self._values, value)
-        resource = self._claim.resource
-        return await resource.command(ElectionMachine.proclaim, self.token, data, timeout=timeout)
+        resource, scope = self._claim.resource, self._claim.scope
+        return await resource.command(
+            ElectionMachine.proclaim, self.token, data, timeout=timeout, fence=scope
+        )
 
     async def resign(self) -> None:
         """End the term now, like `release()`. The rest of the block runs unguarded."""
@@ -236,7 +240,12 @@ class Election(Proxy, Watchable, Generic[V]):
         )
 
     def lead(
-        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
     ) -> Guarded[Term[V]]:
         """Lead for the duration of an `async with` block.
 
@@ -247,6 +256,7 @@ class Election(Proxy, Watchable, Generic[V]):
             value: A value that other clients can read, such as this candidate's address.
             priority: Higher priorities are elected first. A candidate never displaces the leader.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             An async context manager that yields the term.
@@ -255,12 +265,18 @@ class Election(Proxy, Watchable, Generic[V]):
             LeadershipLost: Leadership was lost before the block ended.
         """
         return Guarded(
-            lambda: self.acquire(value=value, priority=priority, timeout=timeout),
+            lambda: self.acquire(value=value, priority=priority, timeout=timeout, lease=lease),
             f"{self!r}.lead()",
         )
 
     async def acquire(
-        self, *, value: V | None = None, priority: int = 0, timeout: Duration | None = None
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Term[V]:
         """Become a candidate and wait to be elected.
 
@@ -271,6 +287,8 @@ class Election(Proxy, Watchable, Generic[V]):
             value: A value that other clients can read, such as this candidate's address.
             priority: Higher priorities are elected first. A candidate never displaces the leader.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for another leader.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The leadership term.
@@ -283,13 +301,14 @@ class Election(Proxy, Watchable, Generic[V]):
             SessionExpired: The session expired while waiting. Nothing is held.
         """
         data, rank = _encode(self._values, value), integer(priority, "priority")
-        resource, claim = self._resource, Claim(self._resource, self._words)
-        encoded = Encoded(self._values, data)
-        await Acquisition(claim, timeout).obtain(
-            lambda ms: resource.send(
-                ElectionMachine.campaign, claim.key, data and encoded.to_send(), rank, ms
-            )
-        )
+        request = lease_request(self._client, lease, is_exclusive=True, keep_place=keep_place)
+        resource, encoded = self._resource, Encoded(self._values, data)
+
+        def send(claim: Claim, timeout_ms: int | None) -> Call[list[int]]:
+            args = claim.key, data and encoded.to_send(), rank, timeout_ms
+            return resource.send(ElectionMachine.campaign, *args, fence=claim.opening_scope)
+
+        claim = await obtain_claim(resource, self._words, request, send, timeout)
         return Term(claim, self._values)
 
     async def run(

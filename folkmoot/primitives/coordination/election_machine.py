@@ -96,6 +96,12 @@ class ElectionMachine(HeldMachine):
         timeout_ms: Milliseconds | None,
     ) -> list[int]:
         """Lead, or wait for it; returns [candidate, token], [candidate, 0] or, not waiting, []."""
+        if context.folkmoot_attempt is not None and (
+            claim := self._grants.repeat(context, request, timeout_ms)
+        ):
+            if claim.token and claim.value != value:
+                self.proclaim(context, claim.token, value)
+            return [claim.order, claim.token]
         if self._grants.inherited:
             claim = self._grants.adopt(context, request, 1, value, 0)
             if claim is not None:

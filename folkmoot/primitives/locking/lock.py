@@ -28,6 +28,7 @@ from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.lease import Lease, lease_request
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.locking.lock_machine import LockMachine, LockState
@@ -121,7 +122,12 @@ class Lock(Entered, Watchable):
         return config
 
     def hold(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
     ) -> Guarded[Grant]:
         """Hold the lock for the duration of an `async with` block.
 
@@ -133,6 +139,7 @@ class Lock(Entered, Watchable):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             An async context manager that yields the grant.
@@ -141,11 +148,18 @@ class Lock(Entered, Watchable):
             LockLost: The lock was lost before the block ended.
         """
         return Guarded(
-            lambda: self.acquire(timeout=timeout, ttl=ttl, label=label), f"{self!r}.hold()"
+            lambda: self.acquire(timeout=timeout, ttl=ttl, label=label, lease=lease),
+            f"{self!r}.hold()",
         )
 
     async def acquire(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Wait for the lock and acquire it.
 
@@ -161,6 +175,8 @@ class Lock(Entered, Watchable):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant, which carries the fencing token.
@@ -172,10 +188,22 @@ class Lock(Entered, Watchable):
             SessionExpired: The session expired while waiting. Nothing is held.
             LimitExceeded: The lock has too many waiters.
         """
-        return await self._obtain(LockMachine.acquire, timeout, *claim_options(ttl, label))
+        request = lease_request(
+            self._client, lease, is_exclusive=True, ttl=ttl, keep_place=keep_place
+        )
+        return await self._obtain(
+            LockMachine.acquire, timeout, *claim_options(ttl, label), lease=request
+        )
 
-    async def acquire_nowait(self) -> Grant:
+    async def acquire_nowait(
+        self,
+        *,
+        lease: Lease | None = None,
+    ) -> Grant:
         """Acquire the lock only if it is free.
+
+        Args:
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             The grant.
@@ -185,7 +213,7 @@ class Lock(Entered, Watchable):
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
-            return await self.acquire(timeout=0)
+            return await self.acquire(timeout=0, lease=lease)
         except LockTimeout as error:
             raise WouldBlock(f"the lock {self.name!r} is not free") from error
 

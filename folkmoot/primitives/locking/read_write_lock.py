@@ -13,7 +13,9 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.grant_proxy import Shared, claim_options, held_words
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease_claim import LeaseRequest
 from folkmoot.primitives.locking.read_write_lock_machine import ReadWriteLockMachine
 
 
@@ -38,7 +40,13 @@ class ReadWriteLock(Shared):
     _waits_by = ("acquire_write", "acquire_read")
 
     def read(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
     ) -> Guarded[Grant]:
         """Hold a shared lock for the duration of an `async with` block.
 
@@ -50,6 +58,8 @@ class ReadWriteLock(Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             An async context manager that yields the grant.
@@ -58,11 +68,19 @@ class ReadWriteLock(Shared):
             LockLost: The lock was lost before the block ended.
         """
         return Guarded(
-            lambda: self.acquire_read(timeout=timeout, ttl=ttl, label=label), f"{self!r}.read()"
+            lambda: self.acquire_read(
+                timeout=timeout, ttl=ttl, label=label, lease=lease, request_key=request_key
+            ),
+            f"{self!r}.read()",
         )
 
     def write(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
     ) -> Guarded[Grant]:
         """Hold the exclusive lock for the duration of an `async with` block.
 
@@ -74,6 +92,7 @@ class ReadWriteLock(Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             An async context manager that yields the grant.
@@ -82,11 +101,19 @@ class ReadWriteLock(Shared):
             LockLost: The lock was lost before the block ended.
         """
         return Guarded(
-            lambda: self.acquire_write(timeout=timeout, ttl=ttl, label=label), f"{self!r}.write()"
+            lambda: self.acquire_write(timeout=timeout, ttl=ttl, label=label, lease=lease),
+            f"{self!r}.write()",
         )
 
     async def acquire_read(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Acquire a shared lock. Prefer `read()`, which releases it for you.
 
@@ -98,6 +125,9 @@ class ReadWriteLock(Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant.
@@ -109,10 +139,24 @@ class ReadWriteLock(Shared):
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
-        return await self._acquire(timeout, ttl, label, writes=False)
+        request = lease_request(
+            self._client,
+            lease,
+            is_exclusive=False,
+            ttl=ttl,
+            request_key=request_key,
+            keep_place=keep_place,
+        )
+        return await self._acquire(timeout, ttl, label, request, writes=False)
 
     async def acquire_write(
-        self, *, timeout: Duration | None = None, ttl: Duration | None = None, label: str = ""
+        self,
+        *,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        label: str = "",
+        lease: Lease | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Acquire the exclusive lock. Prefer `write()`, which releases it for you.
 
@@ -121,6 +165,8 @@ class ReadWriteLock(Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The grant.
@@ -132,7 +178,10 @@ class ReadWriteLock(Shared):
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
             SessionExpired: The session expired while waiting. Nothing is held.
         """
-        return await self._acquire(timeout, ttl, label, writes=True)
+        request = lease_request(
+            self._client, lease, is_exclusive=True, ttl=ttl, keep_place=keep_place
+        )
+        return await self._acquire(timeout, ttl, label, request, writes=True)
 
     async def downgrade(
         self, grant: Grant | None = None, *, timeout: Duration | None = None
@@ -146,12 +195,20 @@ class ReadWriteLock(Shared):
         Raises:
             NotHeld: The grant has ended.
         """
-        token = self._grant(grant).token
-        await self._resource.command(ReadWriteLockMachine.downgrade, token, timeout=timeout)
+        claim = claim_of(self._grant(grant))
+        await self._resource.command(
+            ReadWriteLockMachine.downgrade, claim.token, timeout=timeout, fence=claim.scope
+        )
 
     async def _acquire(
-        self, timeout: Duration | None, ttl: Duration | None, label: str, *, writes: bool
+        self,
+        timeout: Duration | None,
+        ttl: Duration | None,
+        label: str,
+        lease: LeaseRequest | None,
+        *,
+        writes: bool,
     ) -> Grant:
         extras = claim_options(ttl, label)
         args = (writes, *extras) if writes or extras else ()
-        return await self._obtain(ReadWriteLockMachine.acquire, timeout, *args)
+        return await self._obtain(ReadWriteLockMachine.acquire, timeout, *args, lease=lease)

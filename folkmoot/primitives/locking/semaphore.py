@@ -18,6 +18,7 @@ from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.acquire import Acquisition
 from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.base.lease import Lease, lease_request
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
@@ -62,6 +63,8 @@ class Semaphore(Entered, Shared):
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
     ) -> Guarded[Grant]:
         """Hold permits for the duration of an `async with` block.
 
@@ -74,6 +77,8 @@ class Semaphore(Entered, Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             An async context manager that yields the grant.
@@ -82,7 +87,9 @@ class Semaphore(Entered, Shared):
             SemaphoreLost: The permits were lost before the block ended.
         """
         return Guarded(
-            lambda: self.acquire(permits, timeout=timeout, ttl=ttl, label=label),
+            lambda: self.acquire(
+                permits, timeout=timeout, ttl=ttl, label=label, lease=lease, request_key=request_key
+            ),
             f"{self!r}.hold()",
         )
 
@@ -93,6 +100,9 @@ class Semaphore(Entered, Shared):
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
     ) -> Grant:
         """Wait for permits and acquire them all at once.
 
@@ -105,6 +115,9 @@ class Semaphore(Entered, Shared):
             ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
                 default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             One grant for all the permits.
@@ -119,13 +132,31 @@ class Semaphore(Entered, Shared):
         count = integer(permits, "permits", 1)
         extras = claim_options(ttl, label)
         args = (count, *extras) if extras or count != 1 else ()
-        return await self._obtain(SemaphoreMachine.acquire, timeout, *args, part=count)
+        request = lease_request(
+            self._client,
+            lease,
+            is_exclusive=False,
+            ttl=ttl,
+            request_key=request_key,
+            keep_place=keep_place,
+        )
+        return await self._obtain(
+            SemaphoreMachine.acquire, timeout, *args, part=count, lease=request
+        )
 
-    async def acquire_nowait(self, permits: int = 1) -> Grant:
+    async def acquire_nowait(
+        self,
+        permits: int = 1,
+        *,
+        lease: Lease | None = None,
+        request_key: str | None = None,
+    ) -> Grant:
         """Acquire permits only if they are available now.
 
         Args:
             permits: Number of permits, at least 1.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             One grant for all the permits.
@@ -135,7 +166,7 @@ class Semaphore(Entered, Shared):
             Unavailable: No server responded within `connect_timeout_s`. Nothing is held.
         """
         try:
-            return await self.acquire(permits, timeout=0)
+            return await self.acquire(permits, timeout=0, lease=lease, request_key=request_key)
         except SemaphoreTimeout as error:
             raise WouldBlock(f"{permits} permits of {self.name!r} are not free") from error
 
@@ -173,7 +204,9 @@ class Semaphore(Entered, Shared):
         """
         claim = claim_of(self._grant(grant))
         count = integer(permits, "permits", 1)
-        await self._resource.command(SemaphoreMachine.keep, claim.token, count, timeout=timeout)
+        await self._resource.command(
+            SemaphoreMachine.keep, claim.token, count, timeout=timeout, fence=claim.scope
+        )
         claim.part = min(claim.part, count)
 
     async def configure(self, *, permits: int, timeout: Duration | None = None) -> None:

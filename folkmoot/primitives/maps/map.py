@@ -43,6 +43,7 @@ from folkmoot.core.errors import (
     partly_done,
 )
 from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.lease import Lease, acting_for
 from folkmoot.primitives.base.old_servers import explain_expires_at
 from folkmoot.primitives.base.options import (
     Fence,
@@ -176,6 +177,7 @@ class Map(Proxy, Watchable, Generic[V]):
         expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set a key. Watchers receive `Changed`.
@@ -188,6 +190,7 @@ class Map(Proxy, Watchable, Generic[V]):
             if_version: The version that the key must have. 0 requires the key to be absent.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
+            lease: Delete the key when this lease ends, as `owned` does for the session.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -201,6 +204,8 @@ class Map(Proxy, Watchable, Generic[V]):
         key = self._key(key)
         data = self._values.encode(key, value)
         args = key, data, time_to_live(ttl, expires_at), wanted
+        if lease is not None:
+            owned, options = True, acting_for(self._client, lease, options)
         if owned:
             return await self._change(MapMachine.set, *args, MINE, **options)
         return await self._change(MapMachine.set, *args, **options)
@@ -248,6 +253,7 @@ class Map(Proxy, Watchable, Generic[V]):
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Set a key only if it is absent.
@@ -259,6 +265,7 @@ class Map(Proxy, Watchable, Generic[V]):
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Delete the key when this client's session ends, even if another client overwrites
                 it.
+            lease: Delete the key when this lease ends, as `owned` does for the session.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -267,6 +274,8 @@ class Map(Proxy, Watchable, Generic[V]):
         key = self._key(key)
         data = self._values.encode(key, value)
         args = key, data, time_to_live(ttl, expires_at)
+        if lease is not None:
+            owned, options = True, acting_for(self._client, lease, options)
         if owned:
             return await self._try(MapMachine.create, *args, MINE, **options)
         return await self._try(MapMachine.create, *args, **options)

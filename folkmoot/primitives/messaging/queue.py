@@ -22,6 +22,7 @@ import anyio
 import attrs
 
 from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
+from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -36,7 +37,6 @@ from folkmoot.core.errors import (
     text_of,
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
-from folkmoot.primitives.base.acquire import Acquisition
 from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
 from folkmoot.primitives.base.guarded_grant import (
     Grant,
@@ -46,6 +46,8 @@ from folkmoot.primitives.base.guarded_grant import (
     check_function,
     claim_of,
 )
+from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
@@ -281,7 +283,13 @@ class Queue(Proxy, Generic[V]):
         rank = integer(priority, "priority")
         return await self._write(QueueMachine.put, data, rank, delay_ms, key, **options)
 
-    def take(self, *, timeout: Duration | None = None) -> Guarded[Task[V]]:
+    def take(
+        self,
+        *,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        request_key: str | None = None,
+    ) -> Guarded[Task[V]]:
         """Process the next item in an `async with` block.
 
         The item is acknowledged if the block succeeds. If the block raises, the item fails as with
@@ -289,6 +297,8 @@ class Queue(Proxy, Generic[V]):
 
         Args:
             timeout: Seconds to wait for an item. `None` means no limit.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
 
         Returns:
             An async context manager that yields the `Task`.
@@ -297,7 +307,10 @@ class Queue(Proxy, Generic[V]):
             TaskTimeout: No item arrived within the timeout.
             TaskLost: The item was lost before the block ended.
         """
-        return Guarded(lambda: self.obtain(timeout=timeout), f"{self!r}.take()")
+        return Guarded(
+            lambda: self.obtain(timeout=timeout, lease=lease, request_key=request_key),
+            f"{self!r}.take()",
+        )
 
     async def run(
         self, function: Callable[[Task[V]], Awaitable[object]], *, ends_on_error: bool = False
@@ -327,7 +340,14 @@ class Queue(Proxy, Generic[V]):
                 if task is None or retry.covers(error):
                     await retry.after(error)
 
-    async def obtain(self, *, timeout: Duration | None = None) -> Task[V]:
+    async def obtain(
+        self,
+        *,
+        timeout: Duration | None = None,
+        lease: Lease | None = None,
+        request_key: str | None = None,
+        keep_place: bool = False,
+    ) -> Task[V]:
         """Take the next item without guarding a block.
 
         Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
@@ -335,6 +355,9 @@ class Queue(Proxy, Generic[V]):
 
         Args:
             timeout: Seconds to wait for an item. `None` means no limit.
+            lease: Acquire for this lease instead of the session.
+            request_key: With `lease`, a name under which the request can be repeated safely.
+            keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
             The `Task` for the item.
@@ -342,13 +365,17 @@ class Queue(Proxy, Generic[V]):
         Raises:
             TaskTimeout: No item arrived within the timeout.
         """
-        resource, claim, left = (
-            self._resource,
-            Claim(self._resource, self._words),
-            Deadline(timeout),
+        request = lease_request(
+            self._client, lease, is_exclusive=False, request_key=request_key, keep_place=keep_place
         )
-        acquisition = Acquisition(claim, timeout, grace_s=0.0)  # the machine has no timeouts
-        await acquisition.obtain(lambda ms: resource.send(QueueMachine.take, claim.key, ms != 0))
+        resource, left = self._resource, Deadline(timeout)
+
+        def send(claim: Claim, timeout_ms: int | None) -> Call[Any]:
+            waits = timeout_ms != 0
+            return resource.send(QueueMachine.take, claim.key, waits, fence=claim.opening_scope)
+
+        # The machine has no timeouts, so there is no decision of the log to wait for.
+        claim = await obtain_claim(resource, self._words, request, send, timeout, grace_s=0.0)
         task = Task(claim, self._values, self._retry_delay_s)
         await task.load(left.seconds(at_least=LAST_ANSWER_S))
         return task

@@ -48,7 +48,7 @@ from folkmoot.core.state.machine import (
 )
 from folkmoot.core.state.signature import Between, Key, Milliseconds, Request, Size, Value
 from folkmoot.core.util.sorted_keys import SortedKeys
-from folkmoot.primitives.base.grant_queue import Tokens
+from folkmoot.primitives.base.grant_queue import Tokens, tell_lease_of_release
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
@@ -168,6 +168,10 @@ class QueueMachine(ConfigurableMachine):
     @needs("consume")
     def take(self, context: Context, request: Request, waits: bool = True) -> Delivery:
         """Take the next item, or wait for one: then NOTHING is returned, and "grant" follows."""
+        if context.folkmoot_attempt is not None and (
+            repeated := self._repeat(context, request, waits=waits)
+        ):
+            return repeated
         if len(self._delivered) >= DELIVERED_MAX:
             raise LimitExceeded(f"{DELIVERED_MAX} items are worked on already: try again later")
         self._waits.check_new(context.session, request)
@@ -221,9 +225,11 @@ class QueueMachine(ConfigurableMachine):
         if (session, request) in self._waits.all:
             context.accept()
             self._waits.remove(session, request)
+            if context.folkmoot_attempt is not None:
+                tell_lease_of_release(context, session, request, 0)
             return True
         token = self._takers.get(session, {}).get(request)
-        if token is None:
+        if token is None or context.folkmoot_attempt:  # another call may rely on the delivery
             return False
         item = self._returned(context, token)
         self._count(item, -1)
@@ -512,6 +518,19 @@ class QueueMachine(ConfigurableMachine):
         context.restate(_RETURNED, item.id, item.order, item.tries, delay_ms)
         self._tried.pop(item.id, None)
 
+    def _repeat(self, context: Context, request: int, *, waits: bool) -> Delivery | None:
+        """Answer a `take` that the calling lease has made before; None if it is new."""
+        token = self._takers.get(context.session, {}).get(request)
+        if token is not None:
+            context.accept()
+            item = self._items[self._delivered[token][2]]
+            return token, item.id, item.tries, item.value
+        if (context.session, request) not in self._waits.all:
+            return None
+        if not waits:
+            self.withdraw(context, request)
+        return NOTHING
+
     def _deliver(self, context: Context, session: int, request: int, item: Item) -> Delivery:
         self._order.take(item)
         context.fulfilled(session, request)
@@ -550,6 +569,8 @@ class QueueMachine(ConfigurableMachine):
         if self._delivered.get(token, (0,))[0] != context.session:
             raise NotHeld(f"session {context.session} works on nothing under token {token}")
         context.accept()
+        if context.folkmoot_attempt is not None:
+            tell_lease_of_release(context, context.session, self._delivered[token][1], token)
         return self._take_back(token)
 
     def _take_back(self, token: int) -> Item:

@@ -29,9 +29,17 @@ from folkmoot.core.protocol.codec_record import (
     followed,
     without_claim,
 )
+from folkmoot.core.protocol.lease_scope import (
+    LEASE_LEVEL,
+    NEEDS_UPGRADE,
+    LeaseScope,
+    acts_for_lease,
+)
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.access.rule_validation import check_rule
+from folkmoot.core.state.lease_commands import LEASE_COMMANDS
 from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.sessions import hash_secret
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
@@ -53,7 +61,11 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     level = level_of(state.levels, PROGRAM)
     if level < CODEC_LEVEL:
         group = _without_codecs(group)
+    if max(map(len, group.decoded)) > 3:
+        group = _without_secrets(group)
     found = doubts(group.decoded, state, members)
+    if level < LEASE_LEVEL:
+        found |= _needing_leases(group.decoded)
     if level < PROGRAM_LEVEL:
         found |= _premature(group.decoded, state, found)
     if not found:
@@ -74,6 +86,25 @@ def _without_codecs(group: Group) -> Group:
             text = f"'set_codec' needs feature level {CODEC_LEVEL}. Upgrade all members first."
             instead[position] = _instead(operation, BadCommand(text))
     return marked(group, instead) if instead else group
+
+
+def _without_secrets(group: Group) -> Group:
+    """Replace the secret in each lease scope with its hash."""
+    instead: dict[int, list[object]] = {}
+    for position, operation in enumerate(group.decoded):
+        if acts_for_lease(operation):
+            scope = LeaseScope(*operation[3])
+            instead[position] = [*operation[:3], [*scope._replace(proof=hash_secret(scope.proof))]]
+    return marked(group, instead) if instead else group
+
+
+def _needing_leases(operations: list[Any]) -> dict[int, BadCommand]:
+    """Refuse the commands that a member without leases could not apply."""
+    return {
+        position: BadCommand(NEEDS_UPGRADE)
+        for position, one in enumerate(operations)
+        if acts_for_lease(one) or (one[0] == DIRECTORY and one[1] in LEASE_COMMANDS)
+    }
 
 
 def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dict[int, str]:

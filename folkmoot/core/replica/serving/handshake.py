@@ -88,6 +88,7 @@ class ClientHandshake:
                 "sessions": sessions,
                 "resuming_is_a_sign": True,
                 "cancel": True,
+                "leases": True,
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }

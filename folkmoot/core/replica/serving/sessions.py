@@ -112,6 +112,7 @@ class ClientSessions:
         session = self._local.multiplexer.sessions.get(session_id)
         if (
             session is None
+            or session.is_lease
             or not session.is_of(connection.identity, connection.token_hash)
             or not hmac.compare_digest(session.secret_hash, secret_hash)
         ):

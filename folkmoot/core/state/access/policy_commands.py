@@ -12,7 +12,7 @@ REVOKING A TOKEN ends the sessions that were opened with it, in the same way.
 from __future__ import annotations
 
 import re
-from collections.abc import Sized
+from collections.abc import Iterable, Mapping, Sized
 from typing import Annotated, Any
 
 import attrs
@@ -188,7 +188,11 @@ class PolicyCommands(Machine):
             )
         self._sessions.policy = new
         if (new.is_on, new.rules) != (old.is_on, old.rules):
-            for who, sessions in sorted(self._sessions.by_identity.items()):
+            tables: list[Mapping[str, Iterable[Session]]] = [
+                self._sessions.by_identity,
+                self._sessions.leases.by_identity,
+            ]
+            for who, sessions in (item for table in tables for item in sorted(table.items())):
                 if old.rights_of(who).rules != new.rights_of(who).rules:
                     context.revoked += [
                         (one, REVOKED) for one in sessions if _relies(one, old, new)

@@ -1,0 +1,188 @@
+"""The directory's operations on leases, and the check of a command that acts for one.
+
+Pure: no I/O, no clock, no randomness. The holder's commands name the lease in their scope
+(`core/protocol/lease_scope.py`). Operators name it by its public number.
+"""
+
+from __future__ import annotations
+
+import hmac
+from itertools import islice
+from typing import Annotated
+
+from folkmoot.core.errors import (
+    LEASE_LOST_CODE,
+    BadCommand,
+    CommandError,
+    LimitExceeded,
+    PermissionDenied,
+)
+from folkmoot.core.protocol.lease_scope import (
+    LEASE_LABEL_BYTES_MAX,
+    LEASE_TTL_MAX_MS,
+    LEASE_TTL_MIN_MS,
+    LeaseScope,
+)
+from folkmoot.core.state import leases
+from folkmoot.core.state.access.policy_commands import PolicyCommands
+from folkmoot.core.state.access.quotas import Quotas
+from folkmoot.core.state.context import EntryContext, ReadContext
+from folkmoot.core.state.deadlines import Deadlines
+from folkmoot.core.state.journal import CLOSED, EVICTED
+from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.machine import command, for_anybody, frees, operates, query
+from folkmoot.core.state.signature import Between, Size
+from folkmoot.core.state.snapshot_freeze import Changes
+
+LISTED_MAX = 500
+"""Leases on one page of `list_leases`."""
+
+Ttl = Annotated[int, Between(LEASE_TTL_MIN_MS, LEASE_TTL_MAX_MS)]
+Terms = tuple[int, int, str]
+"""The remaining time and the TTL, in ms, and the label."""
+LeaseRow = tuple[int, str, int, int, str, str]
+"""Number, label, TTL (ms), remaining time (ms), name in holder lists, and identity."""
+
+
+class _Lost(CommandError):
+    """LeaseLost as the result of an entry."""
+
+    code = LEASE_LOST_CODE
+
+
+class LeaseCommands(PolicyCommands):
+    """The part of the directory that concerns leases.
+
+    Only creating a lease is refused while space is low, so a full disk costs no lease.
+    """
+
+    quotas: Quotas
+    _changes: Changes
+    _deadlines: Deadlines
+
+    @command
+    @for_anybody
+    def open_lease(
+        self,
+        context: EntryContext,
+        secret_hash: Annotated[bytes, Size(32, 32)],
+        ttl_ms: Ttl,
+        label: Annotated[str, Size(LEASE_LABEL_BYTES_MAX)],
+    ) -> int:
+        """Create a lease, and return its number."""
+        table, creator = self._sessions.leases, self._sessions.holder(context.session)
+        self.quotas.check(
+            context.identity, "leases", len(table.by_identity.get(context.identity, ()))
+        )
+        if len(table) >= leases.LEASES_MAX:
+            raise LimitExceeded(
+                f"the cluster has {len(table)} leases, which is the limit: revoke some, or wait "
+                "until they expire"
+            )
+        name = f"lease {context.index} ({label or creator.client_name})"
+        lease = Lease.new(context.index, secret_hash, ttl_ms, name, context.time)
+        lease.label, lease.origin, lease.identity = label, creator.origin, context.identity
+        table.extend(lease, context.time, ttl_ms)
+        table.clock.promise()
+        self._changes.add_session(lease)
+        self._sessions.add(lease)
+        self._deadlines.is_earlier = True  # the leader has to plan for its expiry
+        context.audit("lease created", lease=lease.id, label=label, ttl_ms=ttl_ms)
+        return lease.id
+
+    @command
+    @frees
+    @for_anybody
+    def renew_lease(self, context: EntryContext, ttl_ms: Ttl | None) -> Terms:
+        """Make the scope's lease last at least `ttl_ms` from now; None means its own TTL."""
+        lease = _in_scope(context)
+        self._changes.touch_session(lease)
+        self._sessions.leases.extend(lease, context.time, ttl_ms or lease.timeout_ms)
+        return self.inspect_lease(context)
+
+    @command
+    @frees
+    @for_anybody
+    def inspect_lease(self, context: EntryContext) -> Terms:
+        """Return the terms of the scope's lease. A query could overstate the remaining time."""
+        lease, table = _in_scope(context), self._sessions.leases
+        table.clock.promise()
+        return table.expiry(lease) - context.time, lease.timeout_ms, lease.label
+
+    @command
+    @frees
+    @for_anybody
+    def close_lease(self, context: EntryContext) -> None:
+        """End the scope's lease, and release everything that it owns."""
+        context.end_later(_in_scope(context), CLOSED)
+
+    @command
+    @frees
+    @operates
+    def revoke_lease(self, context: EntryContext, number: int) -> bool:
+        """End a lease at once, as a lost holder. Return whether it existed."""
+        lease = self._sessions.leases.by_number.get(number)
+        if lease is not None:
+            context.audit("admin", operation="revoke_lease", arguments=[number])
+            context.end_later(lease, EVICTED)
+        return lease is not None
+
+    @query
+    @for_anybody
+    def list_leases(self, context: ReadContext, after: int) -> list[LeaseRow]:
+        """Return a page of leases with numbers above `after`: the caller's, or all for an admin."""
+        table = self._sessions.leases
+        found = table.after(after)
+        if not self._sessions.policy.allows(context.identity, "admin"):
+            found = (one for one in table.by_identity.get(context.identity, ()) if one.id > after)
+        return [
+            (
+                *(one.id, one.label, one.timeout_ms, max(0, table.expiry(one) - context.time)),
+                *(one.client_name, one.identity),
+            )
+            for one in islice(found, LISTED_MAX)
+        ]
+
+    def check_lease(self, context: EntryContext, scope: LeaseScope) -> Lease:
+        """Return the lease that a scope names, if the caller may act for it. Changes nothing."""
+        table = self._sessions.leases
+        lease = table.by_number.get(scope.lease)
+        if (
+            lease is None
+            or not hmac.compare_digest(lease.secret_hash, scope.proof)
+            or table.expiry(lease) <= context.time  # one of many that are waiting to be removed
+        ):
+            raise _Lost(
+                f"lease {scope.lease} has expired or was revoked, or its ID is not from this "
+                "cluster: create a new lease"
+            )
+        if lease.identity != context.identity:
+            raise PermissionDenied(
+                f"lease {lease.id} belongs to another identity: use it with the certificate or a "
+                "token of the client that created it"
+            )
+        followers = lease.followers
+        is_crowded = len(followers) >= leases.FOLLOWERS_MAX and all(
+            map(self._sessions.get, followers)
+        )
+        if is_crowded and scope.attempt and context.session not in followers:
+            raise LimitExceeded(
+                f"lease {lease.id} is in use by {len(followers)} clients, which is the limit: "
+                "give each holder its own lease"
+            )
+        return lease
+
+    def follow_lease(self, lease: Lease, session_id: int) -> None:
+        """Send a lease's events to a session from now on."""
+        if session_id not in lease.followers:
+            self._changes.touch_session(lease)
+            lease.followers = (*filter(self._sessions.get, lease.followers), session_id)
+
+
+LEASE_COMMANDS = frozenset(LeaseCommands.commands.keys() - PolicyCommands.commands.keys())
+
+
+def _in_scope(context: EntryContext) -> Lease:
+    if context.lease is None:
+        raise BadCommand("this command of the directory needs a lease scope")
+    return context.lease

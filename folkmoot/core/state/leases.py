@@ -1,0 +1,187 @@
+"""Leases: sessions without a connection, and the clock on which they expire.
+
+Pure: no I/O, no clock, no randomness. Part of the session table (`sessions.py`).
+
+State machines see a lease as a session, and it ends as one (`session_end.py`). It differs in three
+ways:
+
+- Sessions send its commands (`lease_commands.py`) and receive its events, as its *followers*.
+- Only a renewal extends it. An election does not, so it expires while a batch is applied, like a
+  state machine's deadline, and needs no entry from the leader.
+- It expires on the *lease clock*: log time, plus the downtime that a sole member could prove.
+
+The lease clock never runs faster than real time. A client that is told at time T how much remains
+may therefore rely on the lease until that much has passed since it sent its request.
+"""
+
+from __future__ import annotations
+
+import heapq
+import struct
+from collections import deque
+from collections.abc import Iterator
+from typing import Any, ClassVar
+
+import attrs
+
+from folkmoot.core.state.apply_results import Results
+from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.session_state import LEASE_RECORD, Session
+from folkmoot.core.util.sorted_keys import SortedKeys
+
+LEASES_MAX = 250_000
+"""Leases in one cluster. They do not count against `limits.sessions_max`."""
+FOLLOWERS_MAX = 1000
+"""Open sessions that hold or await grants of one lease."""
+BOOT_TICK = struct.Struct(">16sq")
+"""The payload of a TICK that anchors the lease clock: a boot ID, and boot time less log time."""
+_ROUNDING_MS = 2
+_NO_RESULTS: deque[Results] = deque(maxlen=0)
+"""Shared by all leases: an empty deque is half the size of a lease."""
+_SMALL = 64
+
+
+@attrs.define(eq=False)
+class Lease(Session):
+    """One lease. `timeout_ms` is its TTL, and `last_seen` the log time of its latest renewal.
+
+    - `expires_at` never falls.
+    - `opened` is in replicated order: the resource that was checked longest ago comes first.
+    """
+
+    is_lease: ClassVar[bool] = True
+
+    label: str = ""
+    expires_at: int = 0
+    """On the lease clock, in ms."""
+    followers: tuple[int, ...] = ()
+    """The sessions that receive its events. Some may have ended."""
+    is_released: bool = False
+    """Whether its holder ended it, so that its grants count as released rather than lost."""
+
+    @classmethod
+    def new(cls, number: int, secret_hash: bytes, ttl_ms: int, name: str, time: int) -> Lease:
+        """Return a lease that was created at this log time."""
+        return cls(number, secret_hash, ttl_ms, name, time, time, results=_NO_RESULTS)
+
+    def snapshot(self) -> list[Any]:
+        """Return the lease as plain data."""
+        return [
+            *(LEASE_RECORD, self.id, self.secret_hash, self.timeout_ms, self.client_name),
+            *(self.opened_at, self.last_seen, self.origin, self.identity, self.label),
+            *(self.expires_at, self.ended, self.early, self.is_released),
+            *(list(self.followers), list(self.opened)),
+        ]
+
+    @classmethod
+    def from_record(cls, data: list[Any], resources: dict[int, Resource]) -> Lease:
+        """Return the lease that `snapshot` described."""
+        lease = cls.new(*data[1:6])
+        lease.last_seen, lease.origin, lease.identity, lease.label, lease.expires_at = data[6:11]
+        lease.ended, lease.early, lease.is_released, followers, opened = data[11:]
+        lease.followers = tuple(followers)
+        for resource_id in opened:
+            resource = lease.opened[resource_id] = resources[resource_id]
+            resource.sessions.add(lease.id)
+        return lease
+
+
+@attrs.define
+class LeaseClock:
+    """The difference between the lease clock and log time, which pauses without a leader.
+
+    A sole member logs an *anchor* in each term: its boot ID, and its boot time less log time. If
+    two anchors have the same boot ID, their difference is time that passed unlogged.
+    """
+
+    offset_ms: int = 0
+    boot_id: bytes = b""
+    """Of the latest anchor. Empty if there is none that may be used."""
+    anchor_ms: int = 0
+    is_anchored: bool = False
+    """Whether the anchor is of the current term."""
+
+    def begin_term(self) -> None:
+        """Note that log time has paused for an unknown duration."""
+        self.is_anchored = False
+
+    def anchor(self, boot_id: bytes, anchor_ms: int) -> None:
+        """Count the downtime that this anchor proves."""
+        if boot_id == self.boot_id:
+            self.offset_ms += max(0, anchor_ms - self.anchor_ms - _ROUNDING_MS)
+        self.boot_id, self.anchor_ms, self.is_anchored = boot_id, anchor_ms, True
+
+    def promise(self) -> None:
+        """Note that a client is told how long its lease lasts.
+
+        Downtime before this moment must not be counted afterwards, so an anchor of an earlier term
+        is dropped.
+        """
+        if not self.is_anchored:
+            self.boot_id, self.anchor_ms = b"", 0
+
+
+class LeaseTable:
+    """All live leases, by number and by expiry.
+
+    - `_heap` has one item for each lease, at or before its expiry, and items of ended leases. The
+      latter never outnumber the live ones by more than a few.
+    """
+
+    def __init__(self) -> None:
+        self.clock = LeaseClock()
+        self.by_number: dict[int, Lease] = {}
+        self.by_identity: dict[str, dict[Lease, None]] = {}
+        self._numbers = SortedKeys[int]()
+        self._heap: list[tuple[int, int]] = []
+
+    def __len__(self) -> int:
+        return len(self.by_number)
+
+    def __iter__(self) -> Iterator[Lease]:
+        return iter(self.by_number.values())
+
+    def after(self, number: int) -> Iterator[Lease]:
+        """Iterate over the leases with higher numbers, in order."""
+        return map(self.by_number.__getitem__, self._numbers.walk(number + 1))
+
+    def add(self, lease: Lease) -> None:
+        """Add a new or restored lease."""
+        self.by_number[lease.id] = lease
+        self.by_identity.setdefault(lease.identity, {})[lease] = None
+        self._numbers.add(lease.id)
+        heapq.heappush(self._heap, (lease.expires_at, lease.id))
+
+    def remove(self, lease: Lease) -> None:
+        """Remove a lease that ends."""
+        del self.by_number[lease.id]
+        del self.by_identity[lease.identity][lease]
+        if not self.by_identity[lease.identity]:
+            del self.by_identity[lease.identity]
+        self._numbers.remove(lease.id)
+        if len(self._heap) > 2 * len(self.by_number) + _SMALL:
+            self._heap = [(live.expires_at, live.id) for live in self]
+            heapq.heapify(self._heap)
+
+    def extend(self, lease: Lease, time: int, ttl_ms: int) -> None:
+        """Make a lease last at least `ttl_ms` from this log time."""
+        lease.last_seen = time
+        lease.expires_at = max(lease.expires_at, time + self.clock.offset_ms + ttl_ms)
+
+    def expiry(self, lease: Lease) -> int:
+        """Return the log time at which a lease expires, unless more downtime is proved."""
+        return lease.expires_at - self.clock.offset_ms
+
+    def first(self) -> Lease | None:
+        """Return the lease that expires next. Amortized O(log n) for each renewal."""
+        heap = self._heap
+        while heap:
+            time, number = heap[0]
+            lease = self.by_number.get(number)
+            if lease is None:
+                heapq.heappop(heap)
+            elif lease.expires_at > time:
+                heapq.heapreplace(heap, (lease.expires_at, number))
+            else:
+                return lease
+        return None

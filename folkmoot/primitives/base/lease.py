@@ -1,0 +1,400 @@
+"""Leases as applications use them: owners of grants and keys that outlive a connection.
+
+`lease_state.py` keeps the deadline, `lease_claim.py` acquires for a lease, and
+`core/state/leases.py` is the replicated half.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import math
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from types import TracebackType
+from typing import Any, NoReturn, Self
+
+import attrs
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Deadline
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import BadCommand, LeaseLost, OperationTimeout, UsageError
+from folkmoot.core.protocol.lease_scope import (
+    LEASE_LABEL_BYTES_MAX,
+    LEASE_SECRET_BYTES,
+    LEASE_TTL_MAX_MS,
+    LEASE_TTL_MIN_MS,
+    NEEDS_UPGRADE,
+)
+from folkmoot.core.session.claim_states import Input
+from folkmoot.core.session.requests import Ending
+from folkmoot.core.state.lease_commands import LISTED_MAX
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.types import Duration, check_text, integer, seconds
+from folkmoot.primitives.base.claim import ClaimKind, Outcome
+from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.lease_claim import LeaseClaim, LeaseRequest, request_for
+from folkmoot.primitives.base.lease_state import REVOKED, Client, LeaseState
+from folkmoot.primitives.base.options import WriteOptions
+
+_ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
+
+
+@attrs.frozen
+class LeaseInfo:
+    """A lease, as listed by `Cluster.leases()`. It does not include the secret ID."""
+
+    number: int
+    """The public number, for `Cluster.revoke_lease()`. Holder lists show it as a session."""
+    label: str
+    ttl: float
+    """Seconds that a renewal grants."""
+    remaining: float
+    """Seconds until it expires. This can be up to a second too high."""
+    name: str
+    """Its name in lists of holders and waiters."""
+    identity: str
+    """The identity that created it, or an empty string without TLS."""
+
+
+@instead(
+    {"with": "async with lease:", "await": "await lease.renew()", "release": "await lease.revoke()"}
+)
+class Lease:
+    """An owner of grants and keys that lasts until its TTL passes, whatever happens to the client.
+
+    Create one with `await cluster.lease(ttl)` and pass it as `lease=`. Another process continues
+    with `await cluster.find_lease(lease.id)`. Nothing renews it unless you do.
+
+    `async with lease` renews it in the background, cancels the block if it is lost, and revokes it
+    at the end.
+
+    A lease is one holder: two callers that share it both get the same lock.
+    """
+
+    def __init__(self, client: Client, lease_id: str) -> None:
+        self._state = LeaseState.of(client, *_parse(lease_id))
+        self._id = lease_id.strip()
+        self._block: Guarded[Grant] | None = None
+
+    @property
+    def id(self) -> str:
+        """The secret that `Cluster.find_lease()` takes. Keep it out of logs."""
+        return self._id
+
+    @property
+    def number(self) -> int:
+        """The public number, which appears in listings and messages."""
+        return self._state.number
+
+    @property
+    def ttl(self) -> float:
+        """Seconds that `renew()` grants by default."""
+        return self._state.ttl_s
+
+    @property
+    def label(self) -> str:
+        """The label that it was created with."""
+        return self._state.label
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
+        return self._state.remaining()
+
+    def check(self) -> None:
+        """Verify that time remains. Does no I/O and is safe in any thread.
+
+        Raises:
+            LeaseLost: The lease has ended, or this client's deadline for it has passed.
+        """
+        if not self._state.remaining():
+            raise self._state.error()
+
+    async def renew(self, ttl: Duration | None = None, *, timeout: Duration | None = None) -> None:
+        """Extend the lease and everything that it owns. A renewal never shortens it.
+
+        Args:
+            ttl: Seconds from now, for this renewal only. The default is the lease's TTL.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            LeaseLost: The lease has expired or was revoked.
+        """
+        ttl_ms = None if ttl is None else _ttl_ms(ttl)
+        await self._state.ask(Directory.renew_lease, ttl_ms, left=self._deadline(timeout))
+
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
+        """End the lease now: release its grants and delete its keys. Idempotent.
+
+        Code that still runs under one of its grants is not waited for.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        with suppress(LeaseLost):
+            await self._state.revoke(self._deadline(timeout))
+
+    async def __aenter__(self) -> Self:
+        if self._block is not None:
+            raise UsageError(f"{self!r} is already entered: enter it once, around all its users")
+        self._block = block = self._guarded()
+        try:
+            await block.__aenter__()
+        except BaseException:
+            self._block = None
+            raise
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:
+        block, self._block = self._block, None
+        assert block is not None, f"{self!r} is left and was not entered"
+        return await block.__aexit__(kind, error, trace)
+
+    def _guarded(self) -> Guarded[Grant]:
+        """Return the block that keeps the lease: a grant whose release revokes it."""
+
+        async def obtain() -> Grant:
+            await self._state.ensure_live(self._deadline(None))
+            return Grant(_Keeper(self._state))
+
+        return Guarded(obtain, repr(self))
+
+    def _in(self, client: Client) -> Lease:
+        """Return the same lease for another client of its cluster."""
+        lease = Lease(client, self._id)
+        lease._state.ttl_s, lease._state.label = self.ttl, self.label
+        return lease
+
+    def _deadline(self, timeout: Duration | None) -> Deadline:
+        timeout = self._state.client.default_timeout_s if timeout is None else timeout
+        return NO_DEADLINE if timeout is None else Deadline(timeout)
+
+    def __reduce__(self) -> NoReturn:
+        raise cannot_be_sent(self)
+
+    def __repr__(self) -> str:
+        label = f" {self.label!r}" if self.label else ""
+        return f"<Lease {self.number}{label}>"
+
+
+_KEEPER = ClaimKind(
+    "lease",
+    LeaseLost,
+    OperationTimeout,
+    int,
+    Directory.close_lease,
+    None,
+    is_exclusive=False,
+)
+
+
+class _Keeper(LeaseClaim):
+    """The claim behind `async with lease`. It renews the lease, and its release revokes it."""
+
+    renews = True
+
+    def __init__(self, lease: LeaseState) -> None:
+        super().__init__(lease.resource, _KEEPER, LeaseRequest.new(lease, None))
+        self.token = lease.number
+        self.client.requests.add(self)
+        self.apply(Input.GRANT)
+        lease.add(self)
+        lease.ask_in_background()
+
+    @property
+    def title(self) -> str:
+        return f"lease {self.lease.number}"
+
+    def error(self, ending: Ending) -> LeaseLost:
+        text = f"{self.title} was lost: {ending.cause}"
+        return LeaseLost(text, cause=ending.cause, index=ending.index)
+
+    def on_revoking(self) -> None:
+        """Let the rest of the block run unguarded, as after `grant.release()`."""
+        self.apply(Input.RETURN_APPLIED)
+
+    def on_new_session(self) -> None:
+        """Do nothing: the lease's own renewal shows whether it lives."""
+
+    def release_command(self, outcome: Outcome | None = None) -> tuple[Any, tuple[object, ...]]:
+        return self.kind.withdraw, ()
+
+    def _send_release(self, outcome: Outcome | None = None) -> None:
+        if self.ending is None:
+            self.lease.stop_claims()
+            super()._send_release(outcome)
+        else:  # another process may have continued with the lease; if not, it expires now
+            self.release_call = None
+
+    async def _settle(self) -> None:
+        if self.release_call is None:
+            self.apply(Input.SETTLE)
+        else:
+            await super()._settle()
+
+    def released(self) -> None:
+        super().released()
+        self.lease.end(Ending(REVOKED))
+
+    def _unregister(self) -> None:
+        self.client.requests.remove(self)
+        self.lease.discard(self)
+
+
+async def create_lease(
+    client: Client, ttl: Duration, label: str, timeout: Duration | None
+) -> Lease:
+    """Create a lease. See `Cluster.lease()`."""
+    ttl_ms, secret = _ttl_ms(ttl), client.new_secret(LEASE_SECRET_BYTES)
+    check_text(label, "label")
+    if len(label.encode(errors="replace")) > LEASE_LABEL_BYTES_MAX:
+        raise UsageError(f"label={label[:40]!r}...: use at most {LEASE_LABEL_BYTES_MAX} bytes")
+    client.check_alone("creating a lease")
+    client.check_running()
+    sent_at, digest = client.now(), hashlib.sha256(secret).digest()
+    with _needs_leases():
+        number = await client.directory.command(
+            Directory.open_lease, digest, ttl_ms, label, timeout=timeout
+        )
+    lease = Lease(client, f"lease-{number}-{secret.hex()}")
+    state_of(lease, client).learn(sent_at, ttl_ms, ttl_ms, label)
+    return lease
+
+
+async def find_lease(client: Client, lease_id: str, timeout: Duration | None) -> Lease:
+    """Continue with an existing lease. See `Cluster.find_lease()`."""
+    lease = Lease(client, lease_id)
+    left = lease._deadline(timeout)  # noqa: SLF001 - of this module
+    await require_leases(client, left)
+    await state_of(lease, client).ask(Directory.inspect_lease, left=left)
+    return lease
+
+
+async def require_leases(client: Client, left: Deadline) -> None:
+    """Raise BadCommand if the servers predate leases: they would disconnect on a lease scope."""
+    if not client.core.knows_leases:
+        await client.wait_ready(left.seconds())
+    if not client.core.knows_leases:
+        raise BadCommand(NEEDS_UPGRADE)
+
+
+async def list_leases(client: Client, timeout: Duration | None) -> list[LeaseInfo]:
+    """Return all leases that the caller may see. See `Cluster.leases()`."""
+    found: list[LeaseInfo] = []
+    left = Deadline(timeout)
+    while True:
+        page = await _page(client, found[-1].number if found else 0, left)
+        found += [
+            LeaseInfo(number, label, ttl_ms / 1000, remaining_ms / 1000, name, identity)
+            for number, label, ttl_ms, remaining_ms, name, identity in page
+        ]
+        if len(page) < LISTED_MAX:
+            return found
+
+
+async def revoke_lease(client: Client, number: int, timeout: Duration | None) -> bool:
+    """End a lease by its number. See `Cluster.revoke_lease()`."""
+    if isinstance(number, str):  # do not repeat it: it may be the secret ID
+        raise UsageError(
+            "revoke_lease() takes the lease's number, not a string: with an ID, call revoke() on "
+            "the result of find_lease()"
+        )
+    number = integer(number, "number", 1)
+    with _needs_leases():
+        return await client.directory.command(Directory.revoke_lease, number, timeout=timeout)
+
+
+async def _page(client: Client, after: int, left: Deadline) -> list[Any]:
+    with _needs_leases():
+        page, _ = await client.directory.query(Directory.list_leases, after, timeout=left.seconds())
+    return page
+
+
+def state_of(lease: Lease, client: Client) -> LeaseState:
+    """Return a client's state for what was passed as `lease=`."""
+    given: object = lease
+    if not isinstance(given, Lease):
+        raise UsageError(
+            f"lease= takes a Lease, not {type(given).__name__}: create one with cluster.lease(), "
+            "or pass its ID to cluster.find_lease()"
+        )
+    state = given._state  # noqa: SLF001 - of this module
+    if state.client is not client:
+        raise UsageError(
+            f"{lease!r} belongs to another cluster object: call find_lease(lease.id) on this one"
+        )
+    return state
+
+
+def lease_request(
+    client: Client,
+    lease: Lease | None,
+    *,
+    is_exclusive: bool,
+    ttl: Duration | None = None,
+    request_key: str | None = None,
+    keep_place: bool = False,
+) -> LeaseRequest | None:
+    """Check the lease options of an acquisition. Return None if it is the session's own."""
+    if lease is None:
+        if keep_place or request_key is not None:
+            name = "keep_place" if keep_place else "request_key"
+            raise UsageError(f"{name}= continues a request of a lease: pass lease= as well")
+        return None
+    if ttl is not None:
+        raise UsageError(f"ttl={ttl!r} with lease=: the grant ends with the lease, so omit ttl=")
+    state = state_of(lease, client)
+    return request_for(
+        state, is_exclusive=is_exclusive, request_key=request_key, keep_place=keep_place
+    )
+
+
+def acting_for(client: Client, lease: Lease, options: WriteOptions) -> WriteOptions:
+    """Return write options that make a command act for a lease, with the caller's fence."""
+    scope: Any = state_of(lease, client).scope(options.get("fence"))
+    return {**options, "fence": scope}
+
+
+def cannot_be_sent(lease: object) -> UsageError:
+    """Return the error for a lease that is pickled."""
+    return UsageError(f"{lease!r} cannot be pickled: send its `id` and call cluster.find_lease()")
+
+
+def _parse(lease_id: object) -> tuple[int, bytes]:
+    found = _ID.fullmatch(lease_id.strip()) if isinstance(lease_id, str) else None
+    if found is None:  # do not repeat it: it may be a secret with one wrong character
+        what = (
+            f"{len(lease_id)} characters" if isinstance(lease_id, str) else type(lease_id).__name__
+        )
+        raise UsageError(
+            f"this is not a lease ID ({what}): pass the whole string from lease.id, which has the "
+            "form lease-NUMBER-SECRET"
+        )
+    return int(found[1]), bytes.fromhex(found[2])
+
+
+def _ttl_ms(ttl: Duration) -> int:
+    ttl_ms = seconds(ttl, "ttl") * 1000
+    if not LEASE_TTL_MIN_MS <= ttl_ms <= LEASE_TTL_MAX_MS:
+        raise UsageError(
+            f"ttl={ttl!r}: a lease lasts from {LEASE_TTL_MIN_MS / 1000} to "
+            f"{LEASE_TTL_MAX_MS // 1000:,} seconds (30 days); renew it to keep it longer"
+        )
+    return math.ceil(ttl_ms)
+
+
+@contextmanager
+def _needs_leases() -> Iterator[None]:
+    """Explain the refusal of a server that predates leases."""
+    try:
+        yield
+    except BadCommand as error:
+        if " has no command " not in str(error) and " has no query " not in str(error):
+            raise
+        raise BadCommand(NEEDS_UPGRADE) from error

@@ -1,0 +1,355 @@
+"""Claims that belong to a lease, and how they are acquired.
+
+Such a claim follows the same state table as any other (`claim.py`). It differs in what the session
+means to it: the session only carries its commands and events.
+
+- Its request number is derived from the lease, so any process can repeat the request. After a lost
+  session, a waiter simply asks again.
+- The end of a session undoes nothing, so a release is repeated in the next one.
+- Several calls may share it. A caller that gives up withdraws with its *attempt*, and the machine
+  keeps a grant that another call has also requested.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+
+from folkmoot.core.client.deadline import GRACE_S, Deadline
+from folkmoot.core.client.resource import Call, ResourceHandle, Undo
+from folkmoot.core.errors import (
+    CommandError,
+    Fenced,
+    LeaseLost,
+    NotHeld,
+    OperationTimeout,
+    OutcomeUnknown,
+    SessionExpired,
+    UsageError,
+)
+from folkmoot.core.protocol.choice import CHOICE
+from folkmoot.core.protocol.lease_scope import LeaseScope
+from folkmoot.core.session.claim_states import GRANTED, Input, State
+from folkmoot.core.session.requests import EXPIRED, Ending
+from folkmoot.core.types import Duration, check_text, seconds
+from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.base.lease_state import REVOKED, LeaseState
+
+_REQUEST_BITS = 61
+"""A lease's request numbers have the next bit set, so they are far above those of sessions."""
+_SESSION_LOST = SessionExpired, OutcomeUnknown
+
+
+@attrs.frozen
+class LeaseRequest:
+    """One call's request on behalf of a lease."""
+
+    lease: LeaseState
+    number: int
+    attempt: int
+    is_repeatable: bool
+    """Whether another call can make the same request."""
+    keeps_place: bool = False
+    """Whether the claim stays in the queue when the call ends without a grant."""
+
+    @classmethod
+    def new(cls, lease: LeaseState, key: str | None, *, keeps_place: bool = False) -> LeaseRequest:
+        """Return the request with this key, or a unique one."""
+        random = lease.client.random
+        number = random.getrandbits(_REQUEST_BITS)
+        if key is not None:
+            digest = hashlib.sha256(f"{lease.number}/{key}".encode(errors="surrogatepass")).digest()
+            number = int.from_bytes(digest[:8]) >> (64 - _REQUEST_BITS)
+        attempt = 1 + random.getrandbits(_REQUEST_BITS)
+        return cls(lease, 1 << _REQUEST_BITS | number, attempt, key is not None, keeps_place)
+
+
+class LeaseClaim(Claim):
+    """A claim of a lease in this client."""
+
+    reopens = True
+    renews = False
+
+    def __init__(
+        self, resource: ResourceHandle, kind: ClaimKind, request: LeaseRequest, part: int = 1
+    ) -> None:
+        super().__init__(resource, kind, part=part)
+        self.request, self.key = request, request.number
+        self.lease = self._lifetime = request.lease
+        self._period = self.lease.lapses
+        self.scope: LeaseScope = self.lease.scope()
+        self.is_loss_reported = True  # its acquirer may have left it to another process
+        self._is_released = False
+
+    @property
+    def opening_scope(self) -> LeaseScope:
+        """The scope of the command that requests it."""
+        return self.lease.scope(attempt=self.request.attempt)
+
+    @property
+    def is_relied_on(self) -> bool:
+        """False: code that holds it does not rely on the session."""
+        return False
+
+    def timeout_error(self, why: str = "") -> OperationTimeout:
+        """Return the error that reports a timeout."""
+        if self.request.keeps_place:
+            text = (
+                f"{self.title} was not granted in time; lease {self.lease.number} keeps its place"
+            )
+            return self.kind.timeout(text + why)
+        return super().timeout_error(why)
+
+    def open(self) -> None:
+        """Register it with the client and the lease."""
+        super().open()
+        self.lease.add(self)
+
+    async def leave(self, outcome: Outcome | None = None) -> None:
+        """End its block and release it."""
+        self.lease.notice_lapse()
+        await super().leave(outcome)
+
+    def withdraw_attempt(self) -> None:
+        """Take back this call's request, but not a grant that another call has requested too."""
+        scope = self.opening_scope if self.request.is_repeatable else self.scope
+        self._send(*self.release_command(UNUSED), scope)
+
+    # Called by the lease
+
+    def on_lapse(self) -> None:
+        """Stop its block or its wait. The lease may live on, and a grant stays with it."""
+        if self.owner is not None:
+            self.revoke(Ending(EXPIRED))
+        elif self.state is not State.RELEASING:
+            self.on_lease_ended(Ending(EXPIRED))
+
+    def on_lease_ended(self, ending: Ending) -> None:
+        """Fail the waiter, or tell the holder."""
+        if not self._is_released:
+            self.apply(Input.END, ending)
+            self.decided.set_exception(self.lease.error(ending))
+
+    def on_revoking(self) -> None:
+        """End it, unless it is being released already."""
+        if self.state is not State.RELEASING:
+            self.on_lease_ended(Ending(REVOKED))
+
+    # Called by the request table
+
+    def undo(self) -> None:
+        """Release a grant that was revoked. `obtain_for_lease` withdraws its own requests."""
+        if self.ending is not None:
+            self._send_release(UNUSED)
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Apply an event, unless it concerns an earlier claim with the same request number."""
+        call = self.call
+        is_earlier = call is not None and not (call.answered and call.index <= index)
+        if not (is_earlier or self._is_released):
+            super().on_event(index, kind, payload)
+
+    def on_interrupted(self) -> None:
+        """Have a waiter ask again. A holder is not affected."""
+        self.needs_undo = True
+        if self.state is State.WAITING:
+            self.on_end(Ending(EXPIRED, 0, "its request is repeated in the next session"))
+
+    def on_new_session(self) -> None:
+        """Learn whether the grant was taken away while there was no session."""
+        if self.state in GRANTED:
+            _Check(self).issue()
+
+    def on_closing(self) -> None:
+        """Withdraw a wait. A grant stays with the lease."""
+        if self.state is State.WAITING and not self.request.keeps_place:
+            self.withdraw_attempt()
+        super().on_closing()
+
+    def _send_release(self, outcome: Outcome | None = None) -> None:
+        if self.ending is not None and self.ending.cause == EXPIRED:
+            self.withdraw_attempt()  # another process may have continued with the grant
+        else:
+            self._send(*self.release_command(outcome), self.scope)
+
+    def _send(
+        self, operation: Callable[..., object], args: tuple[object, ...], scope: LeaseScope
+    ) -> None:
+        client, lease = self.client, self.lease
+        until = client.now() + max(lease.remaining(), lease.ttl_s)
+        self.release_call = call = _Release(self, until, operation.__name__, args, scope)
+        call.issue()
+        # Its caller waits no longer than for the release of a session's grant.
+        client.expire_after(call, 0.0 if self.ending else client.config.session_timeout_s)
+
+    def released(self) -> None:
+        """Note that its own release was applied, so the events that follow are not a loss."""
+        self._is_released = True
+
+    def _unregister(self) -> None:
+        super()._unregister()
+        self.lease.discard(self)
+
+
+class _Release(Undo):
+    """A release or withdrawal that is repeated in each new session, for at least one TTL."""
+
+    __slots__ = ("_claim", "_command", "_may_be_applied", "_until")
+
+    def __init__(
+        self,
+        claim: LeaseClaim,
+        until: float,
+        name: str,
+        args: tuple[object, ...],
+        scope: LeaseScope,
+    ) -> None:
+        super().__init__(claim.resource, name, args, scope)
+        self._claim, self._command = claim, (name, args, scope)
+        self._until, self._may_be_applied = until, False
+
+    def finished(self) -> None:
+        claim, error = self._claim, self.error
+        if isinstance(error, _SESSION_LOST) and claim.client.now() < self._until:
+            again = _Release(claim, self._until, *self._command)
+            again.waiter = self.waiter
+            again._may_be_applied = self._may_be_applied or isinstance(error, OutcomeUnknown)
+            again.issue()
+        elif isinstance(error, LeaseLost):
+            claim.lease.end(Ending(EXPIRED, self.index))
+            self.waiter.set_result(None)
+        elif error is None or (self._may_be_applied and isinstance(error, NotHeld)):
+            claim.released()
+            self.waiter.set_result(None)
+        else:
+            self.waiter.set_exception(error)
+
+    def run_out(self) -> None:
+        claim = self._claim
+        if claim.state is State.RELEASING and claim.ending is None:
+            claim.client.warn(
+                f"the release of {claim.title} is not confirmed yet: lease {claim.lease.number} "
+                "keeps it until a server is reached or the lease expires"
+            )
+        self.waiter.set_exception(OutcomeUnknown(f"{self.describe()}: no answer"))
+
+
+class _Check(Undo):
+    """Checks a grant, and has the new session receive its events.
+
+    It is a withdrawal that is fenced by the grant, with an attempt that no call has made. So it
+    changes nothing, and fails if the grant has ended.
+    """
+
+    __slots__ = ("_claim",)
+
+    def __init__(self, claim: LeaseClaim) -> None:
+        operation, args = claim.release_command(UNUSED)
+        scope = claim.lease.scope(claim.fence, claim.request.attempt + 1)
+        super().__init__(claim.resource, operation.__name__, args, scope)
+        self._claim = claim
+
+    def finished(self) -> None:
+        claim = self._claim
+        if isinstance(self.error, LeaseLost):
+            claim.lease.end(Ending(EXPIRED, self.index))
+        elif isinstance(self.error, Fenced) and claim.state in GRANTED:
+            claim.apply(Input.END, Ending("ended while disconnected", self.index))
+
+
+def request_for(
+    lease: LeaseState,
+    *,
+    is_exclusive: bool,
+    request_key: str | None = None,
+    keep_place: bool = False,
+) -> LeaseRequest:
+    """Return the request of one `acquire`. All calls for an exclusive grant make the same one."""
+    if request_key is not None:
+        check_text(request_key, "request_key")
+    key = "" if is_exclusive else None if request_key is None else f"key/{request_key}"
+    if keep_place and key is None:
+        raise UsageError(
+            "keep_place=True needs request_key=, by which the next call continues this request"
+        )
+    return LeaseRequest.new(lease, key, keeps_place=keep_place)
+
+
+async def obtain_claim(
+    resource: ResourceHandle,
+    kind: ClaimKind,
+    request: LeaseRequest | None,
+    send: Callable[[Claim, int | None], Call[Any]],
+    timeout: Duration | None,
+    *,
+    grace_s: float = GRACE_S,
+) -> Claim:
+    """Wait for a claim of a lease or, without a request, of the session."""
+    if request is not None:
+        return await obtain_for_lease(resource, kind, request, send, timeout, grace_s=grace_s)
+    claim = Claim(resource, kind)
+    await Acquisition(claim, timeout, grace_s).obtain(partial(send, claim))
+    return claim
+
+
+async def obtain_for_lease(
+    resource: ResourceHandle,
+    kind: ClaimKind,
+    request: LeaseRequest,
+    send: Callable[[Claim, int | None], Call[Any]],
+    timeout: Duration | None,
+    *,
+    part: int = 1,
+    grace_s: float = GRACE_S,
+) -> LeaseClaim:
+    """Request a claim with `send(claim, timeout_ms)` and wait for it, through lost sessions."""
+    lease, left = request.lease, Deadline(timeout)
+    resource.client.check_alone(f"acquiring with lease {lease.number}")
+    if CHOICE.get():
+        raise UsageError("wait_any() cannot wait on behalf of a lease: omit lease=")
+    kind = attrs.evolve(kind, outlives_its_client=False, withdraws_on_close=False)
+    wait_s = None if timeout is None else seconds(timeout)
+    sent: LeaseClaim | None = None
+    try:
+        while True:
+            await lease.ensure_live(Deadline(None if wait_s == 0 else wait_s))
+            claim = LeaseClaim(resource, kind, request, part)
+
+            def ask(timeout_ms: int | None, claim: LeaseClaim = claim) -> Call[Any]:
+                nonlocal sent
+                call = send(claim, None if request.keeps_place else timeout_ms)
+                sent = claim
+                return call
+
+            try:
+                await Acquisition(claim, wait_s, 0.0 if request.keeps_place else grace_s).obtain(
+                    ask
+                )
+            except (kind.timeout, *_SESSION_LOST):
+                # Before the timeout, the session ended or another call withdrew the shared claim.
+                if (wait_s := left.seconds()) == 0:
+                    raise
+            else:
+                return claim
+    except LeaseLost:
+        if sent is not None and sent.call is not None and isinstance(sent.call.error, LeaseLost):
+            lease.end(Ending(EXPIRED, sent.call.index))
+        _give_up(sent)
+        raise
+    except CommandError:  # refused, so there is nothing to withdraw
+        raise
+    except BaseException:
+        _give_up(sent)
+        raise
+
+
+def _give_up(claim: LeaseClaim | None) -> None:
+    if claim is None or claim.request.keeps_place or claim.lease.ending is not None:
+        return
+    if claim.ending is None or claim.ending.cause == EXPIRED:  # otherwise the cluster removed it
+        claim.withdraw_attempt()

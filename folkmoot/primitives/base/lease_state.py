@@ -1,0 +1,287 @@
+"""What one client knows of a lease: its deadline, and the claims that depend on it.
+
+The cluster reports how much of a lease remains. The client counts that time from when it *sent*
+the request, less `drift_margin`, so its deadline precedes the cluster's. Another process may renew
+the lease, so a client with claims asks again before its deadline.
+
+A lease *lapses* when the deadline passes here. Its claims are then lost, but the lease may live on
+in the cluster, and a later answer can show that.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any, Protocol
+
+from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.client.resource import Call, Fence, ResourceHandle, fence_pair
+from folkmoot.core.errors import FolkmootError, LeaseLost, lease_refused
+from folkmoot.core.protocol.lease_scope import LEASE_ENDED, LeaseScope
+from folkmoot.core.session.requests import EXPIRED, Ending, Request
+from folkmoot.core.state.resource_directory import Directory
+
+Client = SessionDriver[ResourceHandle]
+
+REVOKED = "revoked"
+RETRY_MAX_S = 1.0
+"""The longest pause after a renewal that failed."""
+_EARLY_S = 0.001
+"""Covers rounding, so that a timer is never set again for no time."""
+
+
+class Dependent(Protocol):
+    """A claim of a lease."""
+
+    @property
+    def renews(self) -> bool:
+        """Whether the lease is renewed in the background while it exists."""
+
+    def on_lapse(self) -> None:
+        """Handle the passing of the client's deadline."""
+
+    def on_lease_ended(self, ending: Ending) -> None:
+        """Handle the end of the lease in the cluster."""
+
+    def on_revoking(self) -> None:
+        """Handle a revocation that this client is about to send."""
+
+
+class LeaseState(Request):
+    """One lease in one client. Only the event loop changes it.
+
+    - It is in the request table, and has a timer, exactly while it has claims.
+    - `deadline` never falls until the lease has ended, or this client revokes it.
+    """
+
+    reopens = True
+    resource: ResourceHandle
+
+    def __init__(self, client: Client, number: int, secret: bytes) -> None:
+        self.client, self.resource = client, client.directory
+        self.number = self.key = number
+        self._secret = secret
+        self.ttl_s = 0.0
+        self.label = ""
+        self.deadline = -math.inf
+        self.ending: Ending | None = None
+        """Why the cluster ended it, once that is known."""
+        self.lapses = 0
+        """How often it has lapsed. A claim is valid only while this stays the same."""
+        self._seen_late = -1
+        self._claims: dict[Dependent, None] = {}
+        self._timer: _Timer | None = None
+        self._is_asking = False
+
+    @classmethod
+    def of(cls, client: Client, number: int, secret: bytes) -> LeaseState:
+        """Return the client's state for a lease, which all its users share."""
+        state = client.leases.get((number, secret))
+        if not isinstance(state, cls):
+            state = client.leases[number, secret] = cls(client, number, secret)
+        return state
+
+    # Safe from any thread
+
+    def remaining(self) -> float:
+        """Return the seconds until the deadline, or 0."""
+        return max(0.0, self.deadline - self.client.now()) if self.deadline > -math.inf else 0.0
+
+    def has_expired(self, lapses: int) -> bool:
+        """Whether the deadline has passed since a claim was made. Once true, it stays true."""
+        self.client.check_process()
+        if not self.remaining() and lapses == self.lapses:
+            self._seen_late = lapses
+        return lapses != self.lapses or self._seen_late == lapses
+
+    def error(self, ending: Ending | None = None) -> LeaseLost:
+        """Return the error for using the lease while no time remains."""
+        ending = self.ending or ending or Ending(EXPIRED)
+        if ending.cause == REVOKED:
+            text = "was revoked: create a new lease"
+        elif self.ending is None:
+            text = "has passed its deadline: call renew(), which fails if the lease has expired"
+        else:
+            text = "has expired or was revoked: create a new lease"
+        return lease_refused(f"lease {self.number} {text}", ending.cause, ending.index)
+
+    def scope(self, fence: Fence | tuple[int, int] | None = None, attempt: int = 0) -> LeaseScope:
+        """Return what makes a command act for the lease."""
+        resource_id, token = (None, None) if fence is None else fence_pair(fence)
+        return LeaseScope(resource_id, token, self.number, self._secret, attempt)
+
+    # In the event loop
+
+    async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
+        """Send an idempotent command of the directory, again if a session ends meanwhile."""
+        self.client.check_alone(f"this call of lease {self.number}")
+
+        async def attempt() -> None:
+            if self.ending is not None:
+                raise self.error()
+            call = _Question(self, operation, *args)
+            self.client.issue(call)
+            await call.wait(left.seconds())
+
+        await Retry(self.client, left).run(attempt)
+
+    async def ensure_live(self, left: Deadline) -> None:
+        """Raise LeaseLost unless time remains. Another process may have renewed the lease."""
+        self.notice_lapse()
+        if not self.remaining():
+            await self.ask(Directory.inspect_lease, left=left)
+            if not self.remaining():
+                raise self.error()
+
+    async def revoke(self, left: Deadline) -> None:
+        """End the lease. Its claims end first: their grants pass on before the answer arrives."""
+        self.client.check_alone(f"revoking lease {self.number}")
+        self.client.check_running()
+        self.stop_claims()
+        await self.ask(Directory.close_lease, left=left)
+
+    def stop_claims(self) -> None:
+        """End all claims, and stop relying on the lease, before it is revoked."""
+        for claim in list(self._claims):
+            claim.on_revoking()
+        self.deadline = -math.inf
+
+    def learn(self, sent_at: float, remaining_ms: int, ttl_ms: int, label: str) -> None:
+        """Adopt the answer to a request that was sent at this time."""
+        self.notice_lapse()
+        self.ttl_s, self.label = ttl_ms / 1000, label
+        if self.ending is None:
+            remaining_s = remaining_ms / 1000 * (1.0 - self.client.config.drift_margin)
+            self.deadline = max(self.deadline, sent_at + remaining_s)
+
+    def end(self, ending: Ending) -> None:
+        """Record that the lease has ended, and tell its claims."""
+        if self.ending is None:
+            self.ending, self.deadline = ending, -math.inf
+            for claim in list(self._claims):
+                claim.on_lease_ended(ending)
+
+    def notice_lapse(self) -> None:
+        """Tell the claims if the deadline has passed."""
+        if self.ending is None and self.has_expired(self.lapses):
+            self.lapses += 1
+            for claim in list(self._claims):
+                claim.on_lapse()
+
+    def add(self, claim: Dependent) -> None:
+        """Watch the deadline for a claim."""
+        if not self._claims:
+            self.client.requests.add(self)
+        self._claims[claim] = None
+        if self._timer is None or claim.renews:
+            self._plan(0.0)
+
+    def discard(self, claim: Dependent) -> None:
+        """Forget a claim that has ended."""
+        self._claims.pop(claim, None)
+        if not self._claims:
+            self.client.requests.remove(self)
+            self._timer = None
+
+    def answered(self, error: FolkmootError | None) -> None:
+        """Plan the next background request, after the answer to the last."""
+        self._is_asking = False
+        self._plan(self.ttl_s / 10 if error is None else min(self.ttl_s / 10, RETRY_MAX_S))
+
+    def wake(self) -> None:
+        """Renew or inspect the lease if that is due, and lapse at the deadline."""
+        self.notice_lapse()
+        if self._claims and self.remaining() and self.client.now() >= self._due_at() - _EARLY_S:
+            self.ask_in_background()
+        self._plan(_EARLY_S)
+
+    def _due_at(self) -> float:
+        return self.deadline - self.ttl_s * (2 if self._is_renewed else 1) / 3
+
+    @property
+    def _is_renewed(self) -> bool:
+        return any(claim.renews for claim in self._claims)
+
+    def _plan(self, pause_s: float) -> None:
+        remaining_s, self._timer = self.remaining(), None
+        if not remaining_s:
+            self.notice_lapse()
+        elif self._claims:
+            due_s = math.inf if self._is_asking else self._due_at() - self.client.now()
+            self._timer = _Timer(self)
+            self.client.expire_after(self._timer, min(remaining_s, max(due_s, pause_s)))
+
+    def ask_in_background(self) -> None:
+        """Renew or inspect the lease now, and receive its events from then on."""
+        if not self._is_asking and self.client.is_running:
+            self._is_asking = True
+            args = (Directory.renew_lease, None) if self._is_renewed else (Directory.inspect_lease,)
+            self.client.issue_urgent(_Background(self, *args))
+
+    # Called by the request table
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Handle the end of the lease."""
+        if kind == LEASE_ENDED:
+            self.end(Ending(payload[1], index))
+
+    def on_new_session(self) -> None:
+        """Catch up: events for the previous session are lost."""
+        self.ask_in_background()
+
+    def has_timer(self, timer: _Timer) -> bool:
+        """Whether this is the current timer."""
+        return self._timer is timer
+
+    @property
+    def attempt(self) -> int:
+        """The attempt for its own commands: they ask for events while it has claims."""
+        return int(bool(self._claims))
+
+
+class _Timer:
+    """Wakes a lease once, unless another timer has replaced it."""
+
+    __slots__ = ("_lease",)
+
+    def __init__(self, lease: LeaseState) -> None:
+        self._lease = lease
+
+    @property
+    def done(self) -> bool:
+        return not self._lease.has_timer(self)
+
+    def run_out(self) -> None:
+        self._lease.wake()
+
+
+class _Question(Call[Any]):
+    """A command about a lease, whose answer updates the lease before any task runs."""
+
+    __slots__ = ("_lease", "_sent_at")
+
+    def __init__(self, lease: LeaseState, operation: Callable[..., Any], *args: object) -> None:
+        scope = lease.scope(attempt=lease.attempt)
+        super().__init__(lease.resource, operation.__name__, args, scope)
+        self._lease, self._sent_at = lease, lease.client.now()
+
+    def finished(self) -> None:
+        if isinstance(self.error, LeaseLost):
+            self._lease.end(Ending(EXPIRED, self.index))
+        elif self.error is None and self.value is None:
+            self._lease.end(Ending(REVOKED, self.index))
+        elif self.error is None:
+            self._lease.learn(self._sent_at, *self.value)
+        super().finished()
+
+
+class _Background(_Question):
+    """A renewal or inspection that no caller awaits. Overload does not shed it."""
+
+    __slots__ = ()
+    keeps_place = True
+
+    def finished(self) -> None:
+        super().finished()
+        self._lease.answered(self.error)

@@ -1,0 +1,131 @@
+"""Leases for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from types import TracebackType
+from typing import Any, NoReturn, Self
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base import lease as _lease
+from folkmoot.sync.grant import Grant, Guarded
+from folkmoot.sync.proxy import ClusterBase
+from folkmoot.sync.statement import unless_left, watched
+
+
+@instead({"async with": "with lease:", "await": "lease.renew()", "release": "lease.revoke()"})
+class Lease:
+    """An owner of grants and keys that lasts until its TTL passes, whatever happens to the client.
+
+    Create one with `cluster.lease(ttl)` and pass it as `lease=`. Another process continues with
+    `cluster.find_lease(lease.id)`. Nothing renews it unless you do.
+
+    `with lease` renews it in the background and revokes it at the end. If it is lost, the next
+    Folkmoot call in the block raises `LeaseLost`, and so does the end of the block.
+
+    A lease is one holder: two callers that share it both get the same lock.
+    """
+
+    def __init__(self, cluster: ClusterBase, get: Callable[[], Awaitable[_lease.Lease]]) -> None:
+        self._cluster = cluster
+        self._found = cluster.run(get)
+        self._session = cluster.session()
+        self._block: Guarded[Grant] | None = None
+
+    @property
+    def _async(self) -> _lease.Lease:
+        """The counterpart in this process. A forked child continues with its own client."""
+        session = self._cluster.session()
+        if session is not self._session:
+            self._found, self._session = self._found._in(session.cluster.client), session  # noqa: SLF001
+            self._block = None
+        return self._found
+
+    @property
+    def id(self) -> str:
+        """The secret that `Cluster.find_lease()` takes. Keep it out of logs."""
+        return self._found.id
+
+    @property
+    def number(self) -> int:
+        """The public number, which appears in listings and messages."""
+        return self._found.number
+
+    @property
+    def ttl(self) -> float:
+        """Seconds that `renew()` grants by default."""
+        return self._found.ttl
+
+    @property
+    def label(self) -> str:
+        """The label that it was created with."""
+        return self._found.label
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
+        return self._found.remaining
+
+    def check(self) -> None:
+        """Verify that time remains. Does no I/O and is safe in any thread.
+
+        Raises:
+            LeaseLost: The lease has ended, or this client's deadline for it has passed.
+        """
+        self._found.check()
+
+    def renew(self, ttl: Duration | None = None, *, timeout: Duration | None = None) -> None:
+        """Extend the lease and everything that it owns. A renewal never shortens it.
+
+        Args:
+            ttl: Seconds from now, for this renewal only. The default is the lease's TTL.
+            timeout: Seconds to wait for the response. `None` means no limit.
+
+        Raises:
+            LeaseLost: The lease has expired or was revoked.
+        """
+        self._cluster.run(lambda: self._async.renew(ttl, timeout=timeout))
+
+    def revoke(self, *, timeout: Duration | None = None) -> None:
+        """End the lease now: release its grants and delete its keys. Idempotent.
+
+        Code that still runs under one of its grants is not waited for.
+
+        Args:
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._cluster.run(lambda: self._async.revoke(timeout=timeout))
+
+    def __enter__(self) -> Self:
+        if self._block is not None and self._session is self._cluster.session():
+            raise UsageError(f"{self!r} is already entered: enter it once, around all its users")
+        undo = unless_left(self)
+        block = Guarded(self._cluster, Grant, lambda: self._async._guarded(), repr(self))  # noqa: SLF001
+        grant = block.__enter__()
+        undo.append(grant._abandon)  # noqa: SLF001
+        self._block = block
+        return self
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        block, self._block = self._block, None
+        if block is not None:
+            block.__exit__(kind, error, trace)
+
+    def __reduce__(self) -> NoReturn:
+        raise _lease.cannot_be_sent(self)
+
+    def __repr__(self) -> str:
+        return repr(self._found)
+
+
+def async_lease(lease: Any) -> Any:
+    """Return the counterpart of a `lease=` argument. Anything else is refused in the event loop."""
+    return lease._async if isinstance(lease, Lease) else lease  # noqa: SLF001 - of this module

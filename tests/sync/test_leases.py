@@ -1,0 +1,47 @@
+"""Leases through the blocking API, and across restarts of a real directory."""
+
+import sys
+import time
+
+import pytest
+
+import folkmoot.sync
+from folkmoot import LeaseLost, UsageError
+
+
+def test_a_lease_block_reports_its_loss_to_the_thread():
+    with folkmoot.sync.open("memory://") as cluster:
+        lease = cluster.lease(60)
+
+        def work():
+            with lease, cluster.lock("x").hold(lease=lease):
+                cluster.revoke_lease(lease.number)
+                cluster.counter("c").add(1)
+
+        with pytest.raises(LeaseLost):
+            work()
+        assert cluster.counter("c").get() == 0
+
+
+def test_a_lease_block_revokes_at_its_end():
+    with folkmoot.sync.open("memory://") as cluster:
+        with cluster.lease(60) as lease:
+            cluster.map("m").set("k", 1, lease=lease)
+            grant = cluster.lock("x").acquire(lease=lease)
+            with pytest.raises(UsageError, match="already entered"):
+                lease.__enter__()
+        assert (cluster.map("m").get("k"), grant.held, cluster.leases()) == (None, False, [])
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a boot ID")
+def test_a_closed_directory_keeps_a_lease_and_counts_the_time(tmp_path):
+    with folkmoot.sync.open(tmp_path) as cluster:
+        short, long = cluster.lease(1), cluster.lease(600)
+        cluster.lock("short").acquire(lease=short)
+        token = cluster.lock("long").acquire(lease=long).token
+    time.sleep(1.2)
+    with folkmoot.sync.open(tmp_path) as cluster:
+        cluster.lock("short").acquire_nowait()
+        found = cluster.find_lease(long.id)
+        assert cluster.lock("long").acquire_nowait(lease=found).token == token
