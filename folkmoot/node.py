@@ -29,9 +29,11 @@ from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.transport.backend import running_task
 from folkmoot.transport.credentials import Credentials, credentials_in
 from folkmoot.transport.link import Transport
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
+from folkmoot.transport.shelter import SHELTER, Shelter, shelter_task
 from folkmoot.transport.tcp import TcpTransport, is_loopback
 
 log = loggers.server
@@ -82,6 +84,17 @@ class Node:
             raise UsageError(
                 f"node {self.config.node_id} was already started: create a new Node to restart it"
             )
+        self._server_scope = anyio.CancelScope()  # shields from when it is started: see _run
+        # An embedded node shares the shelter of its cluster, which stops the client first.
+        self._own_shelter = None if SHELTER.get() else Shelter(self._server_scope.cancel)
+        inherited = SHELTER.set(SHELTER.get() or self._own_shelter)
+        try:
+            await self._start()
+        finally:
+            SHELTER.reset(inherited)
+        return self
+
+    async def _start(self) -> None:
         config = self.config
         transport = self._given_transport
         if transport is None:
@@ -112,7 +125,6 @@ class Node:
             rng=self._rng,
         )
         self._stopped = anyio.Event()
-        self._shelter = anyio.CancelScope()  # shields from when it is started: see _run
         self._admin_scope = anyio.CancelScope()
         if self._given_transport is None:
             await transport.__aenter__()
@@ -122,24 +134,26 @@ class Node:
             if config.admin.listen:  # first: a server that recovers for minutes is alive
                 self.admin_url = await self._tasks.start(self._run_admin, credentials)
             await self._tasks.start(self._run)
-            self._shelter.shield = self._is_started = True
+            self._server_scope.shield = self._is_started = True
             self.server.replica.report.admin_url = self.admin_url
             if credentials is not None:
                 self.server.replica.report.certificate_ends_at = lambda: (
                     credentials.current().ends_at
                 )
         except BaseException as error:
-            self._shelter.cancel()
+            self._server_scope.cancel()
             await self._leave(type(error), error, error.__traceback__)
             raise
-        return self
 
     async def _run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         assert self._stopped is not None
+        shelter_task()
+        if self._own_shelter is not None:
+            self._own_shelter.add(running_task(), is_main=True)
         try:
             # A cancelled body still leaves in order: its clients, then this server (`stop`). Who is
             # cancelled while it starts waits for it to end, so it has to be cancelled as well.
-            with self._shelter:
+            with self._server_scope:
                 await self.server.run(task_status=task_status)
         except Exception as error:
             self.failed = error
@@ -153,6 +167,7 @@ class Node:
     ) -> None:
         from folkmoot.admin import AdminApp, HttpServer
 
+        shelter_task()
         admin = self.config.admin
         server = HttpServer(
             AdminApp(self), admin.listen, credentials, allowed_hosts=admin.allowed_hosts

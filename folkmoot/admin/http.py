@@ -25,6 +25,7 @@ from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.descriptors import is_one_of_the_last
 from folkmoot.transport.secure_stream import SecureStream
+from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls import Tls
 
 log = loggers.server
@@ -173,12 +174,14 @@ class HttpServer:
             task_status.started(f"{'http' if is_plain else 'https'}://{format_address(host, port)}")
 
     async def _accept(self, listener: Any, tasks: TaskGroup) -> None:
+        shelter_task()
         while True:
             with suppress(*_GONE):  # no descriptor is left, or the other side has gone already
                 tasks.start_soon(self._serve, await listener.accept())
             await anyio.sleep(1 / ACCEPTS_PER_S)
 
     async def _serve(self, stream: SocketStream) -> None:
+        shelter_task()
         if len(self._connections) >= CONNECTIONS_MAX:
             next(iter(self._connections)).cancel()
         with anyio.move_on_after(TIMEOUT_S) as scope:

@@ -15,6 +15,7 @@ import anyio
 
 from folkmoot.core.errors import UsageError
 from folkmoot.transport.backend import IN_CALLBACK, running_backend
+from folkmoot.transport.shelter import SHELTER, Shelter
 
 
 def _running_loop() -> object:
@@ -31,14 +32,21 @@ class BackgroundTask:
     """Runs `function(started)`, which calls `started()` once others may go on.
 
     - `error` is what the function raised, if that is an Exception. None before its end.
+    - If asyncio cancels all tasks, `stop()` is called after the application's cleanup, and must
+      make the function return. By default, the function is cancelled then.
     """
 
-    def __init__(self, function: Callable[[Callable[[], None]], Awaitable[None]]) -> None:
+    def __init__(
+        self,
+        function: Callable[[Callable[[], None]], Awaitable[None]],
+        stop: Callable[[], object] | None = None,
+    ) -> None:
         self.error: Exception | None = None
         self._function = function
         self._started = anyio.Event()
         self._ended = anyio.Event()
         self._scope = anyio.CancelScope()
+        self._shelter = Shelter(stop or self._scope.cancel)
         self._task: object = None
         self._loop: object = None
 
@@ -53,6 +61,7 @@ class BackgroundTask:
             self._task = sys.modules["trio"].lowlevel.spawn_system_task(self._run)
         else:
             self._task = asyncio.get_running_loop().create_task(self._run())
+            self._shelter.add(self._task, is_main=True)
         try:
             await self._started.wait()
         except BaseException:
@@ -77,6 +86,7 @@ class BackgroundTask:
             await self._ended.wait()
 
     async def _run(self) -> None:
+        SHELTER.set(self._shelter)
         try:
             with self._scope:
                 await self._function(self._started.set)

@@ -35,6 +35,7 @@ from typing import (
 import attrs
 
 from folkmoot.api.background_task import BackgroundTask
+from folkmoot.api.closing import Closing
 from folkmoot.api.relative_path import as_given, data_directory, with_certificates
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
@@ -168,6 +169,7 @@ class Cluster:
             self._client.telemetry = OpenTelemetry()
         self._background: BackgroundTask | None = None
         """Where it runs, once it was started."""
+        self._closing = Closing(self._client)
         self._leaving: Waiter[bool]
         """Done when it is to end: whether in a hurry."""
 
@@ -186,13 +188,15 @@ class Cluster:
         """
         if self._background is not None:
             raise UsageError(f"{self!r} was already started: call folkmoot.open() for a new one")
-        self._background = BackgroundTask(self._run)
+        self._background = BackgroundTask(self._run, lambda: self._leaving.set_result(True))
         self._leaving = Waiter()
         await self._background.start()
         return self
 
     async def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
+
+        Blocks that hold a grant in other tasks are cancelled first, and get 10 seconds to end.
 
         Raises:
             StorageError: A storage failure had stopped the embedded server.
@@ -201,6 +205,7 @@ class Cluster:
 
     async def _close(self, *, hurried: bool) -> None:
         if self._background is not None:
+            self._closing.exclude_caller()
             self._leaving.set_result(hurried)
             await self._background.wait_ended()
             error, self._background.error = self._background.error, None
@@ -254,9 +259,12 @@ class Cluster:
                 self._client.use([node.client_address], node.transport)
             stack.push(self._log_failure)
             await stack.enter_async_context(self._client)
+            stack.push_async_callback(self._closing.end_holders)  # if this task is cancelled
             started()
             try:
-                await self._client.leave(hurried=await self._leaving.wait())
+                hurried = await self._leaving.wait()
+                await self._closing.end_holders()
+                await self._client.leave(hurried=hurried)
             except BaseException:  # the node's task group cancels this where its server has stopped
                 if node is not None and node.failed is not None:
                     self._client.end(f"the embedded server has stopped: {node.failed}")

@@ -40,6 +40,7 @@ from folkmoot.transport.link import (
     OnLink,
     Receiver,
 )
+from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.uncancelled import UncancelledTasks
 
 logger = loggers.transport
@@ -189,6 +190,7 @@ class BaseTransport:
         return tasks
 
     async def _guard(self) -> None:
+        shelter_task()
         try:
             await self._wake_guard.wait()
         finally:

@@ -17,6 +17,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from folkmoot.transport.resolver import NAMES_MAX, RETRY_S, Name, Resolver, is_ip_address
+from folkmoot.transport.shelter import shelter_task
 
 T = TypeVar("T")
 
@@ -163,6 +164,7 @@ class _Race(Generic[T]):
                 await self._changed.wait()
 
     async def _attempt(self, ip: str) -> None:
+        shelter_task()
         try:
             self._connections.append((ip, await self._connect(ip)))
         except Exception as error:  # noqa: BLE001 - raised by run() if no attempt succeeds

@@ -11,6 +11,7 @@ from anyio.abc import ByteStream
 
 from folkmoot.transport.address import cause_of
 from folkmoot.transport.base import BaseLink, BaseTransport
+from folkmoot.transport.shelter import shelter_task
 
 RECEIVE_BYTES = 64 << 10
 """Asked for in one receive, which allocates as much. The C library gets blocks of 128 KiB and more
@@ -75,6 +76,7 @@ class StreamLink(BaseLink):
             self._peer_ended()
 
     async def _write_until_closed(self) -> None:
+        shelter_task()
         try:
             while True:
                 while self._pending:

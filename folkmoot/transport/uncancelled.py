@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable
 import anyio
 from anyio.abc import TaskGroup
 
+from folkmoot.transport.shelter import SHELTER, shelter_task
+
 
 class UncancelledTasks:
     """A way to start tasks of `group` that only `end` cancels.
@@ -24,6 +26,7 @@ class UncancelledTasks:
         self._group = group
         self._scopes: set[anyio.CancelScope] = set()
         self._ended = False
+        self._shelter = SHELTER.get()
 
     def start_soon(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         """Start a task."""
@@ -31,6 +34,7 @@ class UncancelledTasks:
 
     async def run(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
         """Run `function` in the calling task, sheltered."""
+        shelter_task(self._shelter)
         with anyio.CancelScope(shield=True) as scope:
             self._scopes.add(scope)
             try:

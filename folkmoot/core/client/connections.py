@@ -20,6 +20,7 @@ from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.session import SessionClient
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Transport
+from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
 
 Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
@@ -175,6 +176,7 @@ class Connections:
 async def _connect(
     address: str, connection: Connection, transport: Transport, config: ClientConfig
 ) -> None:
+    shelter_task()
     try:
         with real_time.move_on_after(config.connect_timeout_s) as timeout, connection.attempt():
             connection.link = await transport.connect(

@@ -13,8 +13,10 @@ import logging
 import random
 import secrets
 from abc import ABC, abstractmethod
+from asyncio import CancelledError
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 from weakref import WeakValueDictionary
@@ -51,6 +53,7 @@ from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.transport.link import Transport
+from folkmoot.transport.shelter import SHELTER, shelter_task
 
 logger = loggers.client
 
@@ -161,6 +164,7 @@ class SessionDriver(ABC, Generic[Handle]):
             raise UsageError("a client needs a transport and at least one address")
         self._was_entered = True
         self._home.enter()
+        self._shelter = SHELTER.get()
         self._now = loop_clock()
         self._wakeup = Wakeup()
         self._call_soon = soon_caller(self._wakeup)
@@ -374,10 +378,18 @@ class SessionDriver(ABC, Generic[Handle]):
         self.default_timeout_s = None if collector else self.config.operation_timeout_s or None
 
     def start_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a task that is cancelled when the client is left. It must not raise."""
+        """Run a task that is cancelled when the client is left. It must not raise.
+
+        The application can cancel it too, unless it calls `shelter_task()`.
+        """
         self._check()
         assert self._tasks is not None, "runs, and was never entered"
-        self._tasks.start_soon(function)
+        self._tasks.start_soon(self._run_task, function)
+
+    async def _run_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        SHELTER.set(self._shelter)
+        with suppress(CancelledError):  # or cancelling this task would cancel the whole group
+            await function()
 
     def warn(self, text: str) -> None:
         """Log what goes wrong where no caller could be told."""
@@ -470,6 +482,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     async def _run(self) -> None:
         """Turn until closed. Shielded: a cancelled body still needs the session to be closed."""
+        shelter_task()
         core, tasks, transport = self.core, self._tasks, self._transport
         assert tasks is not None, "runs, and was never entered"
         assert transport is not None, "connecting without a transport"

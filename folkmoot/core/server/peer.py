@@ -27,6 +27,7 @@ from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, decode
 from folkmoot.core.types import NodeId
+from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
 
 if TYPE_CHECKING:
@@ -179,6 +180,7 @@ class PeerLink:
 
         Runs until its scope ends.
         """
+        shelter_task()
         with self.scope:
             await self._keep(transport, rng)
         if self.link is not None:

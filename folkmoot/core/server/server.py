@@ -72,6 +72,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
+from folkmoot.transport.shelter import shelter_task
 
 log = loggers.server
 T = TypeVar("T")
@@ -235,6 +236,7 @@ class Server:
 
     async def _watch_join(self) -> None:
         """Poll the join addresses while no leader is in contact: the join may be abandoned."""
+        shelter_task()
         lifecycle = self.replica.lifecycle
         while lifecycle.is_joining and lifecycle.not_a_member is None:
             is_led = self.replica.raft.is_led(self.clock())
@@ -461,6 +463,7 @@ class Server:
         """Turn until stopped. A task of its own: it is woken for each operation, with all that
         awaits it.
         """
+        shelter_task()
         replica, disk, clock = self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
         try:

@@ -24,6 +24,7 @@ from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import CLOSED, client_failure, next_item
 from folkmoot.primitives.watching.watch import BatchWatch, Watch, WatchBacklog, WatchEvent
+from folkmoot.transport.shelter import shelter_task
 
 _ENTRY_BYTES = 250
 """The approximate memory of an entry, apart from its key and encoded value."""
@@ -204,6 +205,7 @@ class Follower:
         return index
 
     async def _run(self) -> None:
+        shelter_task()
         try:
             with suppress(*CLOSED):
                 while True:
@@ -217,6 +219,7 @@ class Follower:
 
     async def _follow_codec(self) -> None:
         """Decode again if the resource's codec record changes, which is no event of a watch."""
+        shelter_task()
         while not self._is_closed:
             if self._copy.has_new_codec:
                 self._watch.advance()
