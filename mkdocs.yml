@@ -74,6 +74,7 @@ nav:
       - gateway.md
       - shared-configuration.md
       - transactions.md
+      - leases.md
       - restarts.md
       - recipes.md
       - testing.md
