@@ -60,7 +60,7 @@ class Acquisition:
             timeout_s = seconds(timeout)
             self.timeout_ms = -int(-timeout_s * 1000 // 1)
             self.limit_s = (timeout_s or claim.client.config.connect_timeout_s) + grace_s
-            claim.timed = TimedWait(timeout_s)
+            claim.timed = TimedWait(claim.resource, timeout_s)
 
     async def obtain(self, send: Callable[[int | None], Call[Any]]) -> None:
         """Request the claim with `send(timeout_ms)` and wait for the grant, or withdraw it.
@@ -120,7 +120,7 @@ class Acquisition:
             claim.apply(Input.END, Ending("timed out"))
             raise claim.timeout_error(": it is not free")
         elif claim.timed is not None:
-            claim.timed.start(claim)
+            claim.timed.start(lambda: claim.token > 0 or claim.decided.done)
 
     async def why_not(self, error: FolkmootError) -> FolkmootError:
         """Return the error to raise when the opening command has no answer."""
@@ -137,7 +137,7 @@ class Acquisition:
     def give_up(self) -> None:
         """Stop waiting, and withdraw the claim."""
         if self.claim.timed is not None:
-            self.claim.timed.stop(self.claim)
+            self.claim.timed.stop()
         self.claim.apply(Input.GIVE_UP)
         self.claim.decided.set_result(None)  # lets the client drop its timeout
 

@@ -196,7 +196,7 @@ class Claim(Request):
         if not why and self.client.state is not ConnectionState.CONNECTED:
             why = f"; the cluster is out of reach: {self.client.describe_connection()}"
         if self.timed is not None:
-            return self.timed.error(self, why)
+            return self.timed.error(self.kind.timeout, self.title, why)
         text = f"{self.title} was not granted in time, and the request was withdrawn{why}"
         return self.kind.timeout(text)
 

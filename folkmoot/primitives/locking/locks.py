@@ -112,7 +112,7 @@ class Locks:
                 wait = Acquisition(lock._new_claim(), timeout_s)  # noqa: SLF001 - of the same kit
                 wait.begin()
                 waits[name] = wait
-            share_earlier([wait.claim for wait in waits.values()])
+            share_earlier([wait.claim.timed for wait in waits.values() if wait.claim.timed])
             await _hold([*waits.values()], self._label, self._ttl_ms)
         except BaseException:
             for wait in waits.values():
