@@ -193,15 +193,19 @@ class Traffic:
         """Resend the last commands if the record changed while they were on their way.
 
         One that a later command has overtaken keeps its error, because session order must hold.
+        The close of an unused resource does not count: the program has not ordered it.
         """
         commands: list[Command] = []
         for one in reversed(effects.answers[begin:]):
+            if isinstance(one, _Close):
+                continue
             is_mismatch = one.claim and one.error and one.error.code == CodecMismatch.code
             if not (is_mismatch and isinstance(one, Command) and one.is_alone):
                 break
             commands.append(one)
         if commands:
-            del effects.answers[-len(commands) :]
+            repeated = set(commands)
+            effects.answers[:] = [one for one in effects.answers if one not in repeated]
             codecs = {one.target: one.target.codec.followed for one in commands}
             self._resend_as(commands[::-1], codecs, effects)
 

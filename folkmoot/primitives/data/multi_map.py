@@ -7,6 +7,8 @@ a key "key\\0digest of the value", so to add one costs the same however many the
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.client.deadline import Deadline
@@ -99,8 +101,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         Returns:
             Whether the pair exists. An absent pair is not added.
         """
-        pair = self._pair(key, value)
-        return await self._map.touch(pair, ttl=ttl, expires_at=expires_at, **options) is not None
+        touch = partial(self._map.touch, ttl=ttl, expires_at=expires_at)
+        return await self._on_pair(touch, key, value, options)
 
     async def remove(self, key: str, value: V, **options: Unpack[WriteOptions]) -> bool:
         """Remove one value from a key.
@@ -113,7 +115,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         Returns:
             Whether the pair existed.
         """
-        return await self._map.delete(self._pair(key, value), **options) is not None
+        return await self._on_pair(self._map.delete, key, value, options)
 
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
         """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
@@ -155,7 +157,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         codec, left = self._resource.target.codec, Deadline(options.get("timeout"))
         while True:
             assumed = codec.followed
-            found = await self._map.contains(self._pair(key, value), **options)
+            found = await self._on_pair(self._map.contains, key, value, options)
             if codec.followed == assumed:  # otherwise the digest was that of another encoding
                 return found
             options["timeout"] = left.seconds()
@@ -241,6 +243,22 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
                 return None
             keys += page
         return keys
+
+    async def _on_pair(
+        self, operation: Callable[..., Awaitable[object]], key: str, value: V, options: Any
+    ) -> bool:
+        """Run an operation on a pair, and return whether it exists.
+
+        In a JSON resource, a proxy with another codec may have stored it under another digest.
+        """
+        is_alone, left = self._resource.client.collector is None, Deadline(options.get("timeout"))
+        if await operation(self._pair(key, value), **options):
+            return True
+        essence = self._map._values._other_essence(value)  # noqa: SLF001 - of the same kit
+        if essence is None or not is_alone:
+            return False
+        options = {**options, "timeout": left.seconds()}
+        return bool(await operation(pair_key(key, essence), **options))
 
     def _pair(self, key: str, value: V) -> str:
         values = self._map._values  # noqa: SLF001 - of the same kit

@@ -3,7 +3,8 @@
 Pure: no I/O, no clock, no randomness. Only clients use it; servers store opaque bytes.
 
 A proxy uses the codec that it was given, or else the resource's recorded codec
-(core/protocol/codec_record.py). The bytes identify neither a codec nor a class.
+(core/protocol/codec_record.py). The bytes identify neither a codec nor a class. `mixed_codecs.py`
+has the rules for MessagePack values in a JSON resource.
 
     codec="msgpack"     None, bool, int, float, str, bytes, list and dict
     type=User           the fields of an attrs class, a dataclass or a type composed of them, as
@@ -21,8 +22,10 @@ field. Servers compare bytes, so proxies fall back to `Values.essence` when the 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import cached_property, partial
 from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
 import attrs
@@ -31,6 +34,8 @@ from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.session.codec_state import CodecState, Encoding
 from folkmoot.core.session.resources import Target
+from folkmoot.primitives.values import mixed_codecs
+from folkmoot.primitives.values.mixed_codecs import Functions
 from folkmoot.primitives.values.plain_values import json_default, pack_value, unpack_value
 from folkmoot.primitives.values.unknown_fields import restore_unknown
 
@@ -86,6 +91,8 @@ SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types whose equal values are always equal bytes."""
+_UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
+"""The MessagePack encoder's message, which repeats what ours says around the cause."""
 
 
 class DecodeError(FolkmootError):
@@ -175,28 +182,18 @@ class Values(Generic[V]):
         try:
             data = self._codecs[self._state.followed].encode(value)
         except Exception as error:
-            what = f"codec {self.name} cannot encode this {type(value).__name__}: {error}"
-            others = ""
-            if self.name in ("msgpack", "json"):
-                others = "; to store other types, pass type= or codec="
-            if self._codecs.follows and not self._state.index:
-                others += (
-                    "; msgpack is assumed until the recorded codec is known, so pass "
-                    'codec="json" if the resource uses JSON'
-                )
-            raise UsageError(f"{self._at(key)}: {what}{others}") from error
+            raise self._cannot_encode(key, value, error) from error
         if type(data) is not bytes:
             made = type(data).__name__
             raise UsageError(f"{self._at(key)}: codec {self.name} encodes into {made}, not bytes")
         if len(data) > SMALL_BYTES and len(data) > self._limit():
             raise TooLarge(
                 f"{self._at(key)}: a value of {len(data)} bytes; "
-                f"{self._limit()} are allowed (value_bytes_max)"
+                f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
             )
         if not self._state.is_settled:
             self._announce(self._state.followed, data)
-        if self._codecs.record and self._codecs.record != self._state.record:
-            self._state.unchecked = self._codecs.record
+        self._note_conflict(self._state.followed, data)
         return data
 
     def decode(self, key: str, data: bytes) -> V:
@@ -262,17 +259,66 @@ class Values(Generic[V]):
         Args:
             data: The encoded bytes.
         """
+        if self._is_mixed() or (self._codecs.can_mix and mixed_codecs.is_ambiguous(data)):
+            return True
         try:
             return type(self._codecs[self._state.followed].decode(data)) not in _OF_ONE_FORM
         except Exception:  # noqa: BLE001 - whatever a codec raises
             return False
 
+    def _is_mixed(self) -> bool:
+        """Return whether this proxy reads both JSON and MessagePack."""
+        return self._state.followed == "json" and self._codecs.can_mix
+
+    def _other_essence(self, value: V) -> bytes | None:
+        """Return the essence that the other codec of a mixed resource gives the value."""
+        if self._is_mixed():
+            other = self._codecs[DEFAULT_CODEC] if self._codecs.follows else self._codecs.json
+            with suppress(Exception):
+                return other.essence(other.encode(value))
+        return None
+
+    def _cannot_encode(self, key: str, value: V, error: Exception) -> UsageError:
+        cause = str(error)
+        if found := _UNSUPPORTED.fullmatch(cause):
+            cause = found[1]
+        text = f"{self._at(key)}: codec {self.name} cannot encode this {type(value).__name__}: "
+        if self._codecs.follows and not self._state.index:
+            with suppress(Exception):
+                self._codecs.json.encode(value)
+                return UsageError(
+                    f"{text}{cause}; msgpack is assumed until the recorded codec is known, so "
+                    'pass codec="json" if the resource uses JSON'
+                )
+        if self.name in ("msgpack", "json"):
+            cause += "; to store other types, pass type= or codec=YourCodec()"
+        return UsageError(text + cause)
+
+    def _if_larger_in_json(self) -> str:
+        if self._codecs.follows and self._state.followed == "json":
+            return '; the recorded codec is json, and codec="msgpack" may need fewer bytes'
+        return ""
+
+    def _note_conflict(self, codec: str, data: bytes) -> None:
+        """Have the write log a warning if its encoding differs from the record."""
+        used = self._codecs.record
+        if self._codecs.follows and codec == "json" and mixed_codecs.is_msgpack(data):
+            used = DEFAULT_CODEC
+        if used and used != self._state.record:
+            self._state.unchecked = used
+
     def _announce(self, codec: str, data: bytes) -> None:
         """Tell the next command how its values were encoded."""
-        if self._codecs.follows:
-            self._state.pending = Encoding(codec, partial(self._convert_args, codec, data))
+        state, codecs = self._state, self._codecs
+        if codecs.follows:
+            state.pending = Encoding(codec, partial(self._convert_args, codec, data))
+        elif codecs.can_mix and (
+            mixed_codecs.depends_on_record(data)
+            or (state.pending and state.pending.convert is mixed_codecs.respell)  # an earlier value
+        ):
+            state.pending = Encoding(codec, mixed_codecs.respell)
         else:
-            self._state.pending = Encoding(self._codecs.record, None)
+            state.pending = Encoding(codecs.record, None)
 
     def _convert_args(
         self, source: str, data: bytes, args: tuple[Any, ...], codec: str
@@ -285,8 +331,10 @@ class Values(Generic[V]):
 
     def _convert(self, argument: Any, source: str, codec: str) -> Any:
         """Return an argument with all its encoded values, which are its bytes, in another codec."""
-        if source == codec or not self._codecs.follows:
+        if source == codec or not self._codecs.can_mix:
             return argument
+        if not self._codecs.follows:
+            return mixed_codecs.respell(argument, codec)
         if isinstance(argument, list | tuple):
             return [self._convert(one, source, codec) for one in argument]
         if isinstance(argument, dict):
@@ -299,13 +347,14 @@ class Values(Generic[V]):
         except Exception as error:
             raise UsageError(
                 f"{where}: the recorded codec, {codec}, cannot encode this value: {error}; "
-                "to store other types, pass type= or codec="
+                "pass codec= to override the record"
             ) from error
         if len(data) > self._limit():
             raise TooLarge(
                 f"{where}: a value of {len(data)} bytes in {codec}; "
-                f"{self._limit()} are allowed (value_bytes_max)"
+                f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
             )
+        self._note_conflict(codec, data)
         return data
 
     def _at(self, key: str) -> str:
@@ -336,21 +385,15 @@ class Encoded:
         return self._data
 
 
-class _Functions(NamedTuple):
-    name: str
-    encode: Callable[[Any], bytes]
-    decode: Callable[[bytes], Any]
-    essence: Callable[[bytes], bytes]
-    merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
-
-
-class _Codecs(dict[str, _Functions]):
+class _Codecs(dict[str, Functions]):
     """A proxy's functions for each codec that the record may call for."""
 
     def __init__(self, kind: object, explicit: Any, *, follows: bool) -> None:
         self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if follows else explicit)
         self._kind = kind
         self.follows = follows
+        self.can_mix = follows or explicit == DEFAULT_CODEC
+        """Whether the proxy reads both JSON and MessagePack if the record is JSON."""
         self.record = ""
         """What an explicit codec records. Raw access is to values of any codec, so it has none."""
         if isinstance(explicit, PreEncoded):
@@ -358,25 +401,37 @@ class _Codecs(dict[str, _Functions]):
         elif explicit not in (None, "bytes"):
             self.record = next((one for one in BUILT_IN_CODECS if one == explicit), CUSTOM_CODEC)
 
-    def __missing__(self, codec: str) -> _Functions:
+    def __missing__(self, codec: str) -> Functions:
+        if codec == "json" and self.can_mix:
+            combine = mixed_codecs.json_first if self.follows else mixed_codecs.msgpack_first
+            self[codec] = combine(self.json, self[DEFAULT_CODEC])
+        else:
+            self[codec] = self._built_in(codec) if self.follows else self[DEFAULT_CODEC]
+        return self[codec]
+
+    @cached_property
+    def json(self) -> Functions:
+        """The functions for JSON alone."""
+        return self._built_in("json")
+
+    def _built_in(self, codec: str) -> Functions:
         try:
-            self[codec] = _functions(self._kind, codec) if self.follows else self[DEFAULT_CODEC]
+            return _functions(self._kind, codec)
         except UsageError as error:
             fail = partial(_unusable, f"{error}; pass codec= to override the recorded codec")
-            self[codec] = _Functions(codec, fail, fail, fail)
-        return self[codec]
+            return Functions(codec, fail, fail, fail)
 
 
 def _unusable(reason: str, value: object) -> NoReturn:
     raise TypeError(reason)
 
 
-def _functions(kind: object, codec: Any) -> _Functions:
+def _functions(kind: object, codec: Any) -> Functions:
     """Return the codec's name, and how it encodes and decodes."""
     if codec == "bytes":
         if kind not in (None, bytes):
             raise UsageError(f'codec="bytes" stores bytes, not {_type_name(kind)}')
-        return _Functions("bytes", _same_bytes, _same_bytes, _same_bytes)
+        return Functions("bytes", _same_bytes, _same_bytes, _same_bytes)
     if codec == "msgpack":
         name, encode, decode = "msgpack", pack_value, unpack_value
     elif codec == "json":
@@ -385,19 +440,19 @@ def _functions(kind: object, codec: Any) -> _Functions:
         if kind is not None:
             raise UsageError("give either type= or a codec of your own, not both")
         name, encode, decode = type(codec).__name__, codec.encode, codec.decode
-        return _Functions(name, encode, decode, lambda data: encode(decode(data)), _cannot_merge)
+        return Functions(name, encode, decode, lambda data: encode(decode(data)), _cannot_merge)
     else:
         raise UsageError(
             f'codec={codec!r}: "msgpack", "json", "bytes" or an object with encode and decode'
         )
     if kind is None:
-        return _Functions(name, encode, decode, lambda data: encode(_in_order(decode(data))))
+        return Functions(name, encode, decode, lambda data: encode(_in_order(decode(data))))
     return _structured(kind, name, encode, decode)
 
 
 def _structured(
     kind: object, name: str, encode: Callable[[object], bytes], decode: Callable[[bytes], object]
-) -> _Functions:
+) -> Functions:
     from folkmoot.primitives.values.typed_values import Structure  # cattrs takes 0.1 s to import
 
     structure = Structure(kind, raw_bytes=name == "msgpack")
@@ -426,7 +481,7 @@ def _structured(
     def merge(stored: bytes, data: bytes) -> bytes:
         return encode(restore_unknown(decode(stored), decode(data), rewrite))
 
-    return _Functions(
+    return Functions(
         f"{name} of {_type_name(kind)}", encode_structure, decode_structure, essence, merge
     )
 

@@ -50,7 +50,8 @@ class Literals:
 async def test_first_read_follows_and_explicit_codec_wins(app, other):
     await app.map("m", codec="json").set("a", 4)
     assert await other.map("m").get("a") == 4
-    assert await other.map("m", codec="msgpack").get("a") == 52
+    with pytest.raises(folkmoot.DecodeError, match="4 in the recorded codec, json, but 52"):
+        await other.map("m", codec="msgpack").get("a")
     await other.map("m", codec="msgpack").set("b", 1)
     assert await stored(app, "m") == {"a": b"4", "b": b"\x01"}
     assert await other.codec_of("m") == "json"
@@ -113,9 +114,10 @@ async def test_multi_map_digest_follows(app, other):
 
 @two_clients
 async def test_value_outside_the_recorded_codec_changes_nothing(app, other):
-    await app.map("m", codec="json").set("k", 4)
-    with pytest.raises(folkmoot.UsageError, match="recorded codec, json, cannot encode"):
-        await other.map("m").set("k", b"bytes")
+    await app.map("m", codec="bytes").set("k", b"4")
+    await app.set_codec("m", "bytes")
+    with pytest.raises(folkmoot.UsageError, match="recorded codec, bytes, cannot encode"):
+        await other.map("m").set("k", 5)
     assert await stored(app, "m") == {"k": b"4"}
 
 

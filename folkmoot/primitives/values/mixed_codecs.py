@@ -1,0 +1,120 @@
+"""MessagePack values in a resource whose recorded codec is JSON.
+
+Pure: no I/O, no clock, no randomness.
+
+Up to 0.3.0, a proxy without `codec=` meant MessagePack, whatever other proxies used. Since 0.4.0 it
+follows the record. Programs of both kinds can work because the two encodings barely overlap: only
+the ten bytes `0` to `9` are valid in both, as the JSON numbers 0 to 9 and the MessagePack integers
+48 to 57. Those integers are therefore written in MessagePack's two-byte form.
+
+    proxy              writes                              reads a single digit as
+    no codec           JSON, or MessagePack if JSON can't  JSON
+    codec="msgpack"    MessagePack                         an error: older clients wrote both kinds
+
+Both proxies read every other value of either encoding.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+_UINT8 = b"\xcc"
+
+
+class Functions(NamedTuple):
+    """A codec for one type of value."""
+
+    name: str
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+    essence: Callable[[bytes], bytes]
+    merge: Callable[[bytes, bytes], bytes] = lambda stored, data: data
+
+
+def is_ambiguous(data: bytes) -> bool:
+    """Return whether the bytes are valid both as JSON and as MessagePack."""
+    return len(data) == 1 and data.isdigit()
+
+
+def is_msgpack(data: bytes) -> bool:
+    """Return whether the bytes can only be MessagePack. They may still be invalid."""
+    return not data.isdigit() if len(data) == 1 else b"\x80" <= data[:1] < b"\xe0"
+
+
+def unambiguous(data: bytes) -> bytes:
+    """Return MessagePack bytes in a form that is not valid JSON."""
+    return _UINT8 + data if is_ambiguous(data) else data
+
+
+def depends_on_record(data: bytes) -> bool:
+    """Return whether MessagePack bytes are one of the ten integers, in either form."""
+    return len(data) <= 2 and is_ambiguous(data.removeprefix(_UINT8))
+
+
+def respell(argument: Any, record: str) -> Any:
+    """Return an argument with its MessagePack values, which are its bytes, in a record's form."""
+    if isinstance(argument, list | tuple):
+        return tuple(respell(one, record) for one in argument)
+    if isinstance(argument, dict):
+        return {key: respell(one, record) for key, one in argument.items()}
+    if type(argument) is not bytes or not depends_on_record(argument):
+        return argument
+    return unambiguous(argument[-1:]) if record == "json" else argument[-1:]
+
+
+def json_first(json: Functions, msgpack: Functions) -> Functions:
+    """Return the functions of a proxy without `codec=`."""
+
+    def encode(value: object) -> bytes:
+        try:
+            return json.encode(value)
+        except Exception:
+            with suppress(Exception):
+                return unambiguous(msgpack.encode(value))
+            raise
+
+    def decode(data: bytes) -> object:
+        return (msgpack if is_msgpack(data) else json).decode(data)
+
+    def essence(data: bytes) -> bytes:
+        if is_msgpack(data):
+            data = encode(msgpack.decode(data))
+        return (msgpack if is_msgpack(data) else json).essence(data)
+
+    return Functions(json.name, encode, decode, essence, _merger(json, msgpack))
+
+
+def msgpack_first(json: Functions, msgpack: Functions) -> Functions:
+    """Return the functions of a proxy with `codec="msgpack"`."""
+
+    def decode(data: bytes) -> object:
+        if is_ambiguous(data):
+            raise ValueError(
+                f"the value is {data.decode()} in the recorded codec, json, but {data[0]} in "
+                "msgpack; omit codec= to read it as JSON, or remove the record with "
+                "cluster.set_codec(name, None) to read it as msgpack"
+            )
+        return (msgpack if is_msgpack(data) else json).decode(data)
+
+    def essence(data: bytes) -> bytes:
+        if not is_msgpack(data) and not is_ambiguous(data):
+            data = msgpack.encode(json.decode(data))
+        return msgpack.essence(data)
+
+    def encode(value: object) -> bytes:
+        return unambiguous(msgpack.encode(value))
+
+    return Functions(msgpack.name, encode, decode, essence, _merger(json, msgpack))
+
+
+def _merger(json: Functions, msgpack: Functions) -> Callable[[bytes, bytes], bytes]:
+    """Return a `merge` that uses the stored value's codec, which can hold its unknown fields."""
+
+    def merge(stored: bytes, data: bytes) -> bytes:
+        old, new = (msgpack if is_msgpack(one) else json for one in (stored, data))
+        merged = old.merge(stored, data if old is new else old.encode(new.decode(data)))
+        return unambiguous(merged) if old is msgpack else merged
+
+    return merge
