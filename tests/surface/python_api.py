@@ -13,15 +13,10 @@ import warnings
 from functools import cache
 from importlib import import_module
 
-from folkmoot.primitives import BUILTIN_MACHINES
+from website import reference
 
-EXPORTING = "folkmoot", "folkmoot.sync", "folkmoot.kit", "folkmoot.testing", "folkmoot.admin"
 CONSTRUCTED = {"AdminApp", "Machine", "MachineHarness", "Node", "Simulation"}
 """Classes that users construct, besides errors, records and integrations."""
-INTERNAL = {"MapListing", "MapSource", "Range", "ToldLimits"}
-"""Classes in public modules that no public function takes or returns."""
-PUBLIC_HELPERS = ("folkmoot.primitives.values.json_form", "folkmoot.primitives.watching.callbacks")
-"""Public modules in the otherwise internal helper packages of `primitives`."""
 PROTOCOLS = {
     f"__{name}__"
     for name in ("enter", "aenter", "iter", "aiter", "next", "anext", "call", "getitem", "len")
@@ -31,13 +26,20 @@ PROTOCOLS = {
 def names():
     """Yield every public name. Members are listed under a class's first import path only."""
     seen = set()
-    for module, exported in _modules():
-        for name in exported:
-            yield f"{module.__name__}:{name}"
-            value = getattr(module, name)
-            if _is_our_class(value) and value not in seen:
-                seen.add(value)
-                yield from (f"{module.__name__}:{name}.{member}" for member in _members(value))
+    for module, name in _exported():
+        yield f"{module}:{name}"
+        value = getattr(import_module(module), name)
+        if _is_our_class(value) and value not in seen:
+            seen.add(value)
+            members = _members(value) - reference.hidden_members(value)
+            if not reference.shows_inherited(value):
+                members = members.difference(*map(_members, value.__bases__))
+            yield from (f"{module}:{name}.{member}" for member in members)
+
+
+def modules():
+    """Return the public import paths."""
+    return {module for module, _ in _exported()}
 
 
 def describe(path):
@@ -85,33 +87,20 @@ def default(value):
     return f"={value!r}".replace(" ", r"\x20") if type(value) in (int, float, str, bool) else ""
 
 
-def _modules():
-    for module in map(import_module, EXPORTING):
-        yield module, module.__all__
-    for module in _children("folkmoot.integrations"):
-        yield module, _defined(module, callable)
-    families = sorted({machine.__module__.rpartition(".")[0] for machine in BUILTIN_MACHINES})
-    proxies = [m for one in families for m in _children(one) if not m.__name__.endswith("_machine")]
-    proxies += map(import_module, PUBLIC_HELPERS)
-    for module in (*proxies, *map(import_module, ("folkmoot.core.errors", "folkmoot.core.config"))):
-        yield module, _defined(module, inspect.isclass)
-    plugin = import_module("folkmoot.testing.plugin")
-    yield plugin, [name for name in vars(plugin) if name.startswith("folkmoot_")]
-
-
-def _children(package):
-    found = pkgutil.iter_modules(import_module(package).__path__)
-    return [import_module(f"{package}.{one.name}") for one in found if one.name[0] != "_"]
-
-
-def _defined(module, predicate):
-    return [
-        name
-        for name, value in inspect.getmembers(module, predicate)
-        if name[0] != "_"
-        and name not in INTERNAL
-        and getattr(value, "__module__", "") == module.__name__
-    ]
+def _exported():
+    """Yield the module and name of what the API reference lists, and of the pytest fixtures."""
+    for module in reference.MODULES:
+        yield from ((module, name) for name in import_module(module).__all__)
+    yield from ((entry.module, entry.name) for entry in reference.entries())
+    for found in pkgutil.iter_modules(import_module("folkmoot.integrations").__path__):
+        if found.name[0] != "_":
+            module = f"folkmoot.integrations.{found.name}"
+            for name, value in inspect.getmembers(import_module(module), callable):
+                if name[0] != "_" and getattr(value, "__module__", "") == module:
+                    yield module, name
+    plugin = "folkmoot.testing.plugin"
+    fixtures = vars(import_module(plugin))
+    yield from ((plugin, name) for name in fixtures if name.startswith("folkmoot_"))
 
 
 def _is_our_class(value):

@@ -1,7 +1,7 @@
-"""Compare the package with the public surface recorded in surface.txt.
+"""Compare the package with the public surface recorded in surface.txt and released_modules.txt.
 
 Before a release, run `python -m tests.surface.record` to record additions. It refuses to record an
-incompatible change.
+incompatible change. Only public names are added (see docs/upgrading.md), and none is ever dropped.
 """
 
 import re
@@ -11,6 +11,7 @@ from pathlib import Path
 from tests.surface import interfaces, python_api
 
 FILE = Path(__file__).with_name("surface.txt")
+MODULES_FILE = FILE.with_name("released_modules.txt")
 HEADER = """\
 # The public surface. Record additions with `python -m tests.surface.record`.
 # Each line is NAME | FACTS. `0:` is a position, `!` required, `=` a default, `<>` a flag's value.
@@ -59,6 +60,8 @@ def main():
         f"{name} | {' '.join(facts)}" if facts else name for name, facts in sorted(new.items())
     ]
     FILE.write_text(HEADER + "\n".join(lines) + "\n")
+    modules = {*MODULES_FILE.read_text().split(), *python_api.modules()}
+    MODULES_FILE.write_text("\n".join(sorted(modules)) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,5 +1,7 @@
 """Nothing leaves the public surface or changes incompatibly. Additions are allowed."""
 
+import sys
+
 import pytest
 
 import folkmoot
@@ -41,3 +43,20 @@ def test_removed_method_is_reported(monkeypatch):
     monkeypatch.setattr(folkmoot, "Cluster", type("Cluster", (), {}))
     found = record.breaks({name: record.recorded()[name]}, {name: python_api.describe(name)})
     assert list(found) == [f"{name} was removed"]
+
+
+def test_only_public_additions_are_recorded(tmp_path, monkeypatch):
+    def recording():
+        python_api._members.cache_clear()
+        return {*python_api.names(), *python_api.modules()}
+
+    before = recording()
+    for package in ("folkmoot", "folkmoot.core", "folkmoot.primitives.maps"):
+        monkeypatch.setattr(f"{package}.__path__", [*sys.modules[package].__path__, str(tmp_path)])
+    (tmp_path / "helper.py").write_text("class Helper:\n    size = 1\n")
+    monkeypatch.setattr(folkmoot.Lock, "_internal", 1, raising=False)
+    monkeypatch.setattr("folkmoot.primitives.maps.view_contents.Encoded.extra", 1, raising=False)
+    assert recording() == before
+    monkeypatch.setattr(folkmoot.Lock, "added", 1, raising=False)
+    assert recording() - before == {"folkmoot:Lock.added"}
+    python_api._members.cache_clear()
