@@ -34,6 +34,7 @@ from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.journal import LOSSES
+from folkmoot.core.state.resource_directory import LIST_MAX
 from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
@@ -41,6 +42,8 @@ from folkmoot.views.members import MemberView, merge
 from folkmoot.views.problems import MEASURES, problems_of
 
 RESOURCES_MAX = 50
+SEARCHED_PAGES_MAX = 5
+"""A search within names reads this many pages of the directory, at every refresh."""
 """In one listing."""
 PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
 """Holders of one resource that are named; as many who wait."""
@@ -197,12 +200,27 @@ def _last_loss(told: Explanation) -> dict[str, object] | None:
 
 
 async def resources(talk: Conversation, given: Parameters) -> dict[str, object]:
-    """List resources by name."""
-    rows = await talk.read(
-        DIRECTORY, "list", given.text("search"), given.text("after"), RESOURCES_MAX + 1
-    )
+    """List resources whose names start with `search`, or contain `contains`."""
+    after, is_cut = given.text("after"), False
+    if text := given.text("contains"):
+        rows, is_cut = await _containing(talk, text, after)
+    else:
+        rows = await talk.read(DIRECTORY, "list", given.text("search"), after, RESOURCES_MAX + 1)
     found = [await _described(talk, row, PARTIES_IN_LISTING) for row in rows[:RESOURCES_MAX]]
-    return {"rows": found, "next": found[-1]["name"] if len(rows) > RESOURCES_MAX else None}
+    last = found[-1]["name"] if len(rows) > RESOURCES_MAX else None
+    return {"rows": found, "next": last, "is_cut": is_cut}
+
+
+async def _containing(talk: Conversation, text: str, after: str) -> tuple[list[Any], bool]:
+    """Return the matching rows, and whether later names were matched only by prefix."""
+    found: list[Any] = []
+    for _ in range(SEARCHED_PAGES_MAX):
+        rows = await talk.read(DIRECTORY, "list", "", after, LIST_MAX)
+        found += [row for row in rows if text in row[0]]
+        if len(rows) < LIST_MAX or len(found) > RESOURCES_MAX:
+            return found, False
+        after = rows[-1][0]
+    return found + await talk.read(DIRECTORY, "list", text, after, RESOURCES_MAX + 1), True
 
 
 async def resource(talk: Conversation, given: Parameters) -> object:

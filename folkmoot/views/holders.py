@@ -20,6 +20,7 @@ class Party:
     token: int = 0
     candidate: int = 0
     """Its number in an election."""
+    label: str = ""
 
     def __str__(self) -> str:
         """Name the client."""
@@ -42,8 +43,10 @@ def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:
     """Read what a machine says of itself. Times are log time in ms."""
     now = answer["time"]
 
-    def party(client: str, session: int, since: int, token: int, candidate: int = 0) -> Party:
-        return Party(client, session, max(0, now - since) / 1000, token, candidate)
+    def party(
+        client: str, session: int, since: int, token: int, candidate: int = 0, label: str = ""
+    ) -> Party:
+        return Party(client, session, max(0, now - since) / 1000, token, candidate, label)
 
     if type_name == "election":
         leader = answer["leader"]
@@ -58,7 +61,10 @@ def lock_of(name: str, type_name: str, answer: dict[str, Any]) -> Lock:
         ]
     else:
         holders, waiters = [
-            [party(client, session, since, token) for token, session, client, since, *_ in some]
+            [
+                party(client, session, since, token, label=label)
+                for token, session, client, since, _, label in some
+            ]
             for some in (answer["holders"], answer["waiters"])
         ]
     return Lock(name, type_name, holders, answer["waiting"], waiters)

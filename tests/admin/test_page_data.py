@@ -74,6 +74,29 @@ async def test_every_type_is_shown_and_no_value(node: folkmoot.Node, client: Cli
     assert (await ask(node, "GET /page/cluster"))["health"] == "healthy"
 
 
+async def test_search_within_names(node, client, monkeypatch):
+    for name in "7up", "a", "b", "order/7", "order/8", "z", "z/7":
+        await client.resource(name, "counter").command("add", 1)
+
+    async def search(text):
+        found = await ask(node, f"GET /page/resources?contains={text}")
+        return [one["name"] for one in found["rows"]], found["is_cut"]
+
+    monkeypatch.setattr(page_data, "LIST_MAX", 2)
+    assert await search("7") == (["7up", "order/7", "z/7"], False)
+    monkeypatch.setattr(page_data, "SEARCHED_PAGES_MAX", 2)
+    assert await search("7") == (["7up", "order/7"], True)
+    assert await search("order") == (["order/7", "order/8"], True)
+
+
+async def test_holders_and_waiters_have_their_labels(node, client):
+    lock = client.resource("report", "lock")
+    await lock.command("acquire", 1, None, 0, "nightly")
+    await lock.command("acquire", 2, None, 0, "retry")
+    found = (await ask(node, "GET /page/resource?name=report"))["resource"]
+    assert [one["label"] for one in found["holders"] + found["waiters"]] == ["nightly", "retry"]
+
+
 async def test_much_comes_in_pages(node: folkmoot.Node, client: Client) -> None:
     locks = [client.resource(f"{number:03}", "lock") for number in range(210)]
     for lock in locks:
