@@ -99,6 +99,7 @@ def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeCon
     checkup, server = Checkup(), None
     # An operator's certificate in the environment is for asking; it is not the server's.
     operator = _operators_certificate()
+    del given["log_level"]
     options.tls_directory = operator or given["tls"]
     try:
         node = options.load().node

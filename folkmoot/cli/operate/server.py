@@ -41,7 +41,7 @@ WATCH_INTERVAL_S = 0.25
 DRAW_INTERVAL_S = 0.1
 """How often a bar on a terminal is brought up to date."""
 
-_MEMBER_OPTIONS = (
+_SERVER_OPTIONS = (
     click.option("--node-id", type=int, metavar="N", help="This server's member id."),
     click.option("--cluster", metavar="NAME", help="Cluster name; the same on all members."),
     click.option("--data-dir", metavar="DIR", help="Directory for the log and snapshots."),
@@ -66,17 +66,6 @@ _MEMBER_OPTIONS = (
         help="This server's peer and client addresses, if --member is not used.",
     ),
     machine_option,
-)
-
-
-def member_options(command: Callable[..., object]) -> Callable[..., object]:
-    """The options that describe one member, as `server` and `snapshot restore` take them."""
-    for option in reversed(_MEMBER_OPTIONS):
-        command = option(command)
-    return command
-
-
-_SERVER_OPTIONS = (
     click.option(
         "--join",
         metavar="HOST:PORT,...",
@@ -86,31 +75,30 @@ _SERVER_OPTIONS = (
     click.option("--reader", is_flag=True, help="With --join: serve reads as a non-voting member."),
     click.option("--tls", metavar="DIR", help="Directory with this server's certificate."),
     click.option("--insecure", is_flag=True, help="Allow plaintext on non-loopback addresses."),
+    click.option(
+        "--log-level",
+        type=click.Choice(["debug", "info", "warning", "error"]),
+        help="Minimum level that the server logs.  [default info]",
+    ),
 )
 
 
 def server_options(command: Callable[..., object]) -> Callable[..., object]:
-    """All options that `server_config` takes, and --machine."""
+    """Add the options of `folkmoot server`: those of `server_config`, --machine and --log-level."""
     for option in reversed(_SERVER_OPTIONS):
         command = option(command)
-    return member_options(command)
+    return command
 
 
 @click.command(cls=CliCommand)
 @server_options
-@click.option(
-    "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
-    default="info",
-    help="Minimum level to log.  [default info]",
-)
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_obj
 def server(
     options: Options,
     /,
     machines: tuple[str, ...],
-    log_level: str,
+    log_level: str | None,
     stop_with_stdin: bool,
     **given: Any,
 ) -> int:
@@ -152,7 +140,7 @@ def server(
         kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
         errors.replace_bypasses()
         printed.replace_bypasses()
-        start_logging(log_level)
+        start_logging(log_level or "info")
         arguments = config, kinds, options.config, (errors, printed)
         try:
             return anyio.run(

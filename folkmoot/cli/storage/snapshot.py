@@ -11,7 +11,7 @@ from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
-from folkmoot.cli.operate.server import member_config, member_options
+from folkmoot.cli.operate.server import check, server_config, server_options
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
@@ -213,11 +213,11 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
 
 @snapshot.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@member_options
+@server_options
 @click.option(
     "--embedded",
     is_flag=True,
-    help="Restore for folkmoot.open(DIR) instead of a server.",
+    help="Restore for folkmoot.open(DIR), shared://DIR, or a server without addresses.",
 )
 @click.option(
     "--bump",
@@ -229,17 +229,14 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
 @click.pass_obj
 def restore(
     options: Options,
+    /,
     file: Path,
-    node_id: int | None,
-    cluster: str | None,
-    data_dir: str | None,
-    members: tuple[str, ...],
-    assignments: tuple[str, ...],
-    address: str | None,
     machines: tuple[str, ...],
+    log_level: str | None,
     embedded: bool,
     bump: int | None,
     decrypt_with: str,
+    **given: Any,
 ) -> int:
     """Restore the backup FILE for one member of a NEW cluster.
 
@@ -247,7 +244,7 @@ def restore(
     folkmoot snapshot restore FILE --config node-1.toml
     folkmoot snapshot restore FILE --embedded --data-dir data
 
-    Takes the same member options as `folkmoot server`. Run it for each member with the same
+    Takes the same options as `folkmoot server`. Run it for each member with the same
     FILE, member list and --bump, then start the servers.
 
     The cluster gets a new id once all members have started, and rejects members of the old
@@ -258,11 +255,16 @@ def restore(
     clients, double --bump when you restore it again.
     """
     from folkmoot.cli.storage.snapshot_restore import restore as restore_member
+    from folkmoot.core.errors import ConfigError
     from folkmoot.core.snapshot.new_cluster import BUMP
 
-    config = member_config(
-        options, node_id, cluster, data_dir, members, assignments, address, embedded=embedded
-    )
+    config = server_config(options, embedded=embedded, standalone=True, **given)
+    if config.is_embedded and config.data_dir:  # not assumed: --config may have been forgotten
+        raise ConfigError(
+            "no members are configured: pass the server's --config, --member or --address. For "
+            "folkmoot.open(DIR), shared://DIR or `folkmoot server --data-dir DIR`, pass --embedded"
+        )
+    check(config)
     if config.join.addresses and not config.members:
         raise click.UsageError(
             "join.addresses is set and no members are listed, so each server would create a "

@@ -68,6 +68,26 @@ def test_a_stopped_members_snapshot_and_log_are_saved_and_nothing_there_changes(
     assert json.loads(capsys.readouterr().out)["log_last_index"] == int(index)
 
 
+def test_restore_takes_every_option_of_the_server(saved: Path) -> None:
+    server = app.program.get_command(None, "server")
+    command = app.program.get_command(None, "snapshot").commands["restore"]
+    assert {one.name for one in server.params if not one.hidden} <= {
+        one.name for one in command.params
+    }
+    more = ["--insecure", "--log-level", "debug"]
+    assert restore(saved, saved.parent / "new", *MACHINES, *more) == 0
+    assert restore(saved, saved.parent / "secure", *MACHINES, "--tls", "certs") == 0
+
+
+def test_restore_without_members_suggests_embedded(
+    saved: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    line = ["snapshot", "restore", str(saved), "--data-dir", str(saved.parent / "new"), *MACHINES]
+    assert app.run(line) != 0
+    assert "pass --embedded" in capsys.readouterr().err
+    assert app.run([*line, "--embedded"]) == 0
+
+
 def test_a_young_member_without_a_snapshot_is_saved_from_its_log(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
