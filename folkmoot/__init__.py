@@ -442,6 +442,11 @@ _install_old_paths()
 
 def __getattr__(name: str) -> Any:
     home = _HOMES.get(name)
+    if name == "connect":
+        raise AttributeError(
+            "module 'folkmoot' has no attribute 'connect': write `folkmoot.open(url)`, or "
+            "`folkmoot.sync.open(url)` without async"
+        )
     if home is None:
         return _moved_submodule(__name__, name)
     value = globals()[name] = getattr(import_module(home), _ALIASES.get(name, name))

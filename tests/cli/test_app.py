@@ -141,6 +141,10 @@ def test_a_hint_does_not_recommend_what_has_just_failed(capsys: pytest.CaptureFi
     ("arguments", "said"),
     [
         (["stauts"], "There is no command 'stauts'. Did you mean 'status'?"),
+        (["backup", "file"], "Did you mean 'snapshot save'?"),
+        (["save", "file"], "Did you mean 'snapshot save'?"),
+        (["restore", "file"], "Did you mean 'snapshot restore'?"),
+        (["snapshot", "backup", "file"], "Did you mean 'save'?"),
         (["put", "m", "k", "v"], "Did you mean 'set'?"),
         (["delete", "m", "k"], "Did you mean 'del'?"),
         (["resource", "rm", "m"], "Did you mean 'delete'?"),

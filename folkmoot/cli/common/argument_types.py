@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import difflib
 import math
 import os
 from collections.abc import Callable, Collection
@@ -111,7 +110,7 @@ class Key(Name):
 
 
 _ALIKE = (
-    "set put store write insert update",
+    "set put store write insert update create",
     "del delete remove rm unset erase drop",
     "get read show cat fetch print",
     "items dump entries getall hgetall",
@@ -129,20 +128,24 @@ _ALIKE = (
     "up start run launch",
     "server serve node daemon",
     "save create export backup",
-    "snapshot restore",
     "restore load import",
-    "snapshot backup",
     "validate check verify test",
 )
 """Words that others have for our commands."""
+_NESTED = {"backup": "snapshot save", "save": "snapshot save", "restore": "snapshot restore"}
+"""These come first: `export` and `import` are similar, but do not make or restore a backup."""
 
 
 def command_meant(word: str, commands: Collection[str]) -> str:
     """Return the one of these commands that an unknown word may stand for, or ""."""
+    from folkmoot.core.diagnostics.usage_hints import corrected
+
+    if (nested := _NESTED.get(word.lower())) and nested.split()[0] in commands:
+        return nested
     for words in map(str.split, _ALIKE):
         if word.lower() in words and (known := [one for one in words if one in commands]):
             return known[0]
-    return next(iter(difflib.get_close_matches(word, commands, n=1)), "")
+    return corrected(word, commands)
 
 
 NAME = Name()

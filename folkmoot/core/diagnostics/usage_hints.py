@@ -20,7 +20,7 @@ import functools
 import inspect
 import os
 import warnings
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from types import FunctionType
 from typing import NoReturn, TypeVar
 
@@ -54,6 +54,8 @@ READER = {
 _OPTIONS = {
     "ex": "ttl",
     "px": "ttl",
+    "ttl_ms": "ttl",
+    "timeout_ms": "timeout",
     "expire": "ttl",
     "expires": "ttl",
     "expires_in": "ttl",
@@ -66,8 +68,23 @@ _OPTIONS = {
     "countdown": "delay",
     "eta": "delay",
     "token": "fence",
+    "model": "type",
+    "schema": "type",
+    "cls": "type",
+    "serializer": "codec",
+    "maxsize": "size",
+    "max_size": "size",
 }
 """Options as others call them."""
+_VALUES = {
+    "px": "in seconds",
+    "ttl_ms": "in seconds",
+    "timeout_ms": "in seconds",
+    "deadline": "in seconds from now",
+    "eta": "in seconds from now",
+    "token": "with the grant itself",
+}
+"""How the value must change too, if renaming the option is not enough."""
 
 
 def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
@@ -92,7 +109,9 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
                 setattr(kind, name, staticmethod(explained(member.__func__, forms)))
         # Only where it has something to say: it makes every other attribute slower to find.
         if any(form.isidentifier() and form not in _STATEMENTS for form in forms):
-            setattr(kind, "__getattr__", _no_attribute(forms))  # noqa: B010 - mypy must not see it
+            inherited = getattr(getattr(kind, "__getattr__", None), "forms", {})
+            missing = _no_attribute({**inherited, **forms})
+            setattr(kind, "__getattr__", missing)  # noqa: B010 - mypy must not see it
         return kind
 
     return teach
@@ -148,17 +167,35 @@ def left_elsewhere(title: str) -> UsageError:
     )
 
 
-def unknown_option(where: str, options: Iterable[str], known: Iterable[str]) -> UsageError:
-    """Return the error for options that an operation does not take."""
+def unknown_option(
+    where: str, options: Iterable[str], known: Iterable[str], methods: Collection[str] = ()
+) -> UsageError:
+    """Return the error for options that an operation does not take. `methods` are its class's."""
     wrong = next(iter(options))
+    if wrong == "nx" and "create" in methods:
+        return UsageError(f"{where} takes no nx=: call create(), which never overwrites")
     return UsageError(f"{where} takes no {wrong}=: {_right(wrong, known)}")
+
+
+def corrected(word: str, known: Collection[str]) -> str:
+    """Return the known word that `word` is a misspelling of, or "".
+
+    A loose resemblance, as between "model" and "codec", would recommend something unrelated.
+    """
+    for one in difflib.get_close_matches(word, known, cutoff=0.5):
+        is_swap = sorted(one) == sorted(word)
+        is_one_off = len(one) == len(word) and sum(map(str.__ne__, one, word)) == 1
+        if is_swap or is_one_off or difflib.SequenceMatcher(None, one, word).ratio() >= 0.8:
+            return one
+    return ""
 
 
 def _right(wrong: str, names: Iterable[str]) -> str:
     known = [name for name in names if name != "self"]
-    near = [_OPTIONS[wrong]] if _OPTIONS.get(wrong) in known else []
-    near = near or difflib.get_close_matches(wrong, known, n=1)
-    return f"write {near[0]}=" if near else f"it takes {', '.join(known)}"
+    if _OPTIONS.get(wrong) in known:
+        return f"write {_OPTIONS[wrong]}=" + (f", {_VALUES[wrong]}" if wrong in _VALUES else "")
+    near = corrected(wrong, known)
+    return f"write {near}=" if near else f"it takes {', '.join(known)}"
 
 
 def _refuse(statement: str, form: str) -> Callable[..., NoReturn]:
@@ -177,4 +214,5 @@ def _no_attribute(forms: Mapping[str, str]) -> Callable[[object, str], NoReturn]
             text = f"{text}: write `{forms[name]}`"
         raise AttributeError(text, name=name, obj=self)
 
+    vars(getattribute)["forms"] = forms  # for subclasses
     return getattribute

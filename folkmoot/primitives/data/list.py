@@ -75,7 +75,7 @@ ListChange = Inserted[V] | Replaced[V] | Removed[V] | Resync[list[V]]
         "x[key]": "await items.get(position)",
         "x[key] =": "await items.set(position, value)",
         "del x[key]": "await items.pop(position)",
-        "in": "await items.index(value)",
+        "in": "await items.index(value) is not None",
         "for": "for item in await items.all():",
         "async for": "async with items.watch() as changes:",
         "len": "await items.size()",

@@ -33,9 +33,9 @@ def _token(answer: Any) -> int:
     {
         "with": "async with semaphore:",
         "await": "grant = await semaphore.acquire()",
-        "locked": "(await semaphore.describe()).held",
+        "locked": "state = await semaphore.describe()` and `state.held >= state.size",
         "try_acquire": "await semaphore.acquire_nowait()",
-        "available_permits": "(await semaphore.describe()).held",
+        "available_permits": "state = await semaphore.describe()` and `state.size - state.held",
     }
 )
 class Semaphore(Entered, Shared):

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         "with": "await counts.add(key)",
         "await": "await counts.add(key)",
         "+=": "await counts.add(key)",
+        "incr": "await counts.add(key)",
     }
 )
 class CounterMap(Map[int]):

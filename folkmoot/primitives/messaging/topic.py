@@ -136,6 +136,8 @@ class TopicDescription:
         "get": "async with topic.subscribe() as messages:",
         "receive": "async with topic.subscribe() as messages:",
         "consume": "async with topic.cursor(name) as messages:",
+        "consumer": "async with topic.cursor(name) as messages:",
+        "subscribe(group=)": "async with topic.cursor(name) as messages:",
     }
 )
 class Topic(Proxy, Generic[V]):

@@ -1,0 +1,182 @@
+"""The code that an error message recommends runs, and does what the user meant."""
+
+import ast
+import inspect
+import re
+import textwrap
+
+import pytest
+
+import folkmoot
+import folkmoot.sync
+from folkmoot.core.diagnostics.usage_hints import corrected
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.parametrize("anyio_backend", ["asyncio"]),
+    pytest.mark.filterwarnings("ignore:folkmoot.sync blocks:RuntimeWarning"),
+]
+
+SETUPS = {
+    "Barrier": "barrier = cluster.barrier(name, parties=1)",
+    "Counter": "counter = cluster.counter(name)",
+    "CounterMap": "counts = cluster.counter_map(name)",
+    "Election": "election = cluster.election(name); term = await election.acquire()",
+    "Group": "group = cluster.group(name)",
+    "IdGenerator": "ids = cluster.id_generator(name)",
+    "Latch": "latch = cluster.latch(name, count=0)",
+    "List": "items = cluster.list(name); await items.append(value)",
+    "Lock": "lock = cluster.lock(name)",
+    "Map": "m = cluster.map(name)",
+    "MultiMap": "m = cluster.multi_map(name)",
+    "Queue": "queue = cluster.queue(name); await queue.put(value)",
+    "RateLimiter": "limiter = cluster.rate_limiter(name, rate=10, per=1)",
+    "ReadWriteLock": "lock = cluster.read_write_lock(name)",
+    "Registry": "registry = cluster.registry(name)",
+    "Semaphore": "semaphore = cluster.semaphore(name, permits=3)",
+    "Set": "s = cluster.set(name)",
+    "SortedMap": "m = cluster.sorted_map(name)",
+    "Topic": "topic = cluster.topic(name)",
+    "Tree": "tree = cluster.tree(name); await tree.create(path, value)",
+    "Value": "value = cluster.value(name)",
+}
+NAMES = {"key": "k", "value": 7, "values": {"k": 7}, "position": 0, "path": "/a", "message": 7}
+NAMES |= {"element": "e", "elements": ["e"], "old": 1, "new": 2}
+
+
+class Program:
+    """Runs async code as it is, or without `async` and `await` on a sync cluster."""
+
+    def __init__(self, cluster):
+        self.api = folkmoot if isinstance(cluster, folkmoot.Cluster) else folkmoot.sync
+        self.names = {"cluster": cluster, "folkmoot": folkmoot, "name": "resource", **NAMES}
+
+    async def run(self, code):
+        await self.run_verbatim(code if self.api is folkmoot else re.sub("await |async ", "", code))
+
+    async def run_verbatim(self, code):
+        result = eval(compile(code, "hint", "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), self.names)
+        if inspect.iscoroutine(result):
+            await result
+
+    async def error(self, mistake):
+        with pytest.raises((folkmoot.UsageError, AttributeError)) as caught:
+            await self.run(mistake)
+        return str(caught.value)
+
+    async def follow(self, hint):
+        """Run the steps of a hint, or its first alternative, and return the last step's value."""
+        code, indent = "", ""
+        for step in hint.split("` or `")[0].split("` to wait, or `")[0].split("` and then `"):
+            for line in step.split("` and `"):
+                is_block = line.endswith(":")
+                code += indent + (line if is_block else f"result = {line}") + "\n"
+                indent += " " * is_block
+        await self.run_verbatim(f"{code}{indent}pass")
+        return self.names.get("result")
+
+
+@pytest.fixture(params=["async", "sync"])
+async def program(request):
+    if request.param == "sync":
+        with folkmoot.sync.open("memory://") as cluster:
+            yield Program(cluster)
+    else:
+        async with folkmoot.open("memory://") as cluster:
+            yield Program(cluster)
+
+
+def hints_of(kind):
+    decorator = ast.parse(textwrap.dedent(inspect.getsource(kind))).body[0].decorator_list[0]
+    return sorted(set(ast.literal_eval(decorator.args[0]).values()))
+
+
+@pytest.mark.slow
+async def test_every_hint_of_a_primitive_runs(program):
+    for kind, setup in SETUPS.items():
+        for number, hint in enumerate(hints_of(getattr(program.api, kind))):
+            program.names |= {**NAMES, "name": f"{kind}-{number}"}
+            await program.run(setup.split(";")[0] if ".lead()" in hint else setup)
+            if "lock.release()" in hint:
+                await program.run("await lock.acquire()")
+            await program.follow(hint)
+
+
+BUSY = "await semaphore.acquire()"
+
+
+@pytest.mark.parametrize(
+    ("kind", "before", "mistake", "expected"),
+    [
+        ("Map", "", "m.setdefault(key, value)", 7),
+        ("Map", "await m.set(key, 1)", "m.setdefault(key, value)", 1),
+        ("SortedMap", "", "m.setdefault(key, value)", 7),
+        ("Map", "await m.set(key, 1)", "m.put_if_absent(key, value)", None),
+        ("Map", "await m.set(key, 1)", "m.incr(key)", 1),
+        ("CounterMap", "await counts.add(key)", "counts.incr(key)", 2),
+        ("List", "", "value in items", True),
+        ("Semaphore", BUSY, "semaphore.available_permits()", 2),
+        ("Semaphore", BUSY, "semaphore.locked()", False),
+        ("Semaphore", "await semaphore.acquire(3)", "semaphore.locked()", True),
+    ],
+)
+async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, expected):
+    await program.run(f"{SETUPS[kind]}\n{before}")
+    text = await program.error(mistake)
+    result = await program.follow(text.partition(": write `")[2].removesuffix("`"))
+    assert (result, type(result)) == (expected, type(expected))
+
+
+@pytest.mark.parametrize(
+    ("mistake", "advice", "remedy"),
+    [
+        ("cluster.map('m', model=int)", "write type=", "cluster.map('m', type=int)"),
+        ("cluster.map('m', coder='json')", "write codec=", "cluster.map('m', codec='json')"),
+        ("cluster.map('m', mode='r')", "it takes name, type, codec", "cluster.map('m')"),
+        (
+            "await cluster.map('m').set('k', 1, px=500)",
+            "write ttl=, in seconds",
+            "await cluster.map('m').set('k', 1, ttl=0.5)",
+        ),
+        (
+            "await cluster.map('m').set('k', 1, token=5)",
+            "write fence=, with the grant itself",
+            "async with cluster.lock('l') as held: await cluster.map('m').set('k', 1, fence=held)",
+        ),
+        (
+            "cluster.lock('l').acquire(blocking=True)",
+            "lock.acquire()` to wait, or",
+            "assert await cluster.lock('l').acquire()",
+        ),
+        (
+            "cluster.lock('l').acquire(False)",
+            "lock.acquire_nowait()",
+            "assert await cluster.lock('l').acquire_nowait()",
+        ),
+        (
+            "cluster.map('m').view()",
+            "m.cached()",
+            "async with cluster.map('m').cached() as view: assert len(view) == 0",
+        ),
+        (
+            "cluster.topic('t').subscribe(group='g')",
+            "topic.cursor(name)",
+            "async with cluster.topic('t').cursor('g'): pass",
+        ),
+        (
+            "cluster.topic('t').consumer('g')",
+            "topic.cursor(name)",
+            "async with cluster.topic('t').cursor('g'): pass",
+        ),
+        ("folkmoot.connect", "folkmoot.open(url)", "folkmoot.open('memory://')"),
+    ],
+)
+async def test_a_wrong_guess_names_a_remedy_that_works(program, mistake, advice, remedy):
+    assert advice in await program.error(mistake)
+    await program.run(remedy)
+
+
+async def test_only_misspellings_are_corrected():
+    known = ["codec", "ttl", "lock", "set", "timeout"]
+    guesses = ["model", "reset", "tll", "lcok", "timeout_s"]
+    assert [corrected(one, known) for one in guesses] == ["", "", "ttl", "lock", "timeout"]
