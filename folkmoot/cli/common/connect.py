@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING
 
+import attrs
+
 from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.exits import NoSession
 from folkmoot.core.errors import OperationTimeout
@@ -15,6 +17,9 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.options import Options
     from folkmoot.core.config import ClientConfig
+
+CONNECT_TIMEOUT_MAX_S = 600.0
+"""The largest `connect_timeout_s` that a client accepts."""
 
 
 class Warnings(logging.Handler):
@@ -61,6 +66,8 @@ async def connected(
         if not shared_directory.command_adds_data():
             shared_directory.check_exists(root)
     config = client or options.load().client
+    attempt_s = min(options.at_least(config.connect_timeout_s), CONNECT_TIMEOUT_MAX_S)
+    config = attrs.evolve(config, connect_timeout_s=attempt_s)
     with telling_warnings(options):
         async with folkmoot.open(options.url, config=config) as cluster:
             try:

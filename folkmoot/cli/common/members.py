@@ -7,11 +7,13 @@ for looking at clusters that may be in trouble.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import anyio
 
-from folkmoot.api.url import shared_path
+from folkmoot.api.url import addresses_of, shared_path
+from folkmoot.cli.common.options import Options
 from folkmoot.cli.common.server_questions import ANYONE, Expected, conversation
 from folkmoot.core.errors import (
     ConfigError,
@@ -22,6 +24,10 @@ from folkmoot.core.errors import (
     StorageError,
 )
 from folkmoot.views.members import ClusterView, MemberView, merge, newness
+
+STATUS_TIMEOUT_S = 2.0
+"""Without --timeout, a member that has not responded by then counts as down."""
+_RETRY_S = 0.25
 
 
 async def ask(
@@ -72,6 +78,40 @@ async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:
         newest = max([one for one in known if not _is_foreign(one, newest)], key=_authority)
     ours = [(address, one) for address, one in answers.items() if not _is_foreign(one, newest)]
     return merge(newest["members"], ours)
+
+
+async def survey(options: Options, default_s: float = STATUS_TIMEOUT_S) -> ClusterView:
+    """Ask all members of the cluster at --url. Each has --timeout, or `default_s`, to respond."""
+    return await look(addresses_of(options.url), timeout_s=options.timeout_or(default_s))
+
+
+async def find_leader(options: Options, default_s: float = STATUS_TIMEOUT_S) -> ClusterView:
+    """Like `survey`, but wait longer than `default_s` only while no leader has responded.
+
+    Otherwise one unresponsive member would use up a command's whole --timeout.
+    """
+    outcomes: list[ClusterView | FolkmootError] = []
+
+    async def poll() -> None:
+        while True:
+            await anyio.sleep(_RETRY_S)
+            with suppress(FolkmootError):
+                view = await look(addresses_of(options.url), timeout_s=default_s)
+                if view.leader is not None:
+                    outcomes.append(view)
+                    group.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as group:
+        if options.timeout_or(default_s) > default_s:
+            group.start_soon(poll)
+        try:
+            outcomes.append(await survey(options, default_s))
+        except FolkmootError as error:
+            outcomes.append(error)
+        group.cancel_scope.cancel()
+    if isinstance(outcomes[0], FolkmootError):
+        raise outcomes[0]
+    return outcomes[0]
 
 
 def _is_foreign(answer: Mapping[str, Any] | FolkmootError, ours: Mapping[str, Any]) -> bool:

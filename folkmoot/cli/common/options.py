@@ -32,8 +32,7 @@ class Options:
     def __init__(self) -> None:
         self._url: str | None = None
         self.json = False
-        self.timeout = DEFAULT_TIMEOUT_S
-        """Seconds to wait for the cluster to be reached, and for an answer."""
+        self._timeout: float | None = None
         self.config: str | None = None
         self.debug = False
         self.tls_directory: str | None = None
@@ -71,6 +70,23 @@ class Options:
     def has_url(self) -> bool:
         """Whether a URL was given, or `url` has already chosen a default."""
         return self._url is not None
+
+    @property
+    def timeout(self) -> float:
+        """Seconds to wait for a connection, and for each response."""
+        return self.timeout_or(DEFAULT_TIMEOUT_S)
+
+    @timeout.setter
+    def timeout(self, timeout_s: float) -> None:
+        self._timeout = timeout_s
+
+    def timeout_or(self, default_s: float) -> float:
+        """Return --timeout if it was given, for a wait that has its own default."""
+        return default_s if self._timeout is None else self._timeout
+
+    def at_least(self, minimum_s: float) -> float:
+        """Return the limit of a wait that --timeout may extend but not shorten."""
+        return max(minimum_s, self.timeout_or(minimum_s))
 
     @property
     def out(self) -> Output:

@@ -65,14 +65,15 @@ def unlock(options: Options, name: str) -> int:
         tokens: list[int] = []
         info = await look_up(cluster, name, options.timeout)
         if info is not None and info.type_name == "election":
-            leader = await cluster.election(name).leader(timeout=options.timeout)
-            if leader is not None and await cluster.election(name).evict(leader.number):
+            election = cluster.election(name)
+            leader = await election.leader(timeout=options.timeout)
+            if leader is not None and await election.evict(leader.number, timeout=options.timeout):
                 tokens = [leader.token]
         elif info is not None and info.type_name in ("read_write_lock", "semaphore"):
             shared: Any = getattr(cluster, info.type_name)(name)
             holders = (await shared.describe(timeout=options.timeout)).holders
             for holder in holders:
-                if await shared.evict(holder.token):
+                if await shared.evict(holder.token, timeout=options.timeout):
                     tokens.append(holder.token)
                     options.applied = "maybe"
         elif info is not None:

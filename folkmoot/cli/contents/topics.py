@@ -13,7 +13,7 @@ from folkmoot.cli.common.data_options import codec_option, type_option, value_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
 from folkmoot.cli.contents.resources import tell_if_absent
-from folkmoot.core.errors import PermissionDenied
+from folkmoot.core.errors import OperationTimeout, PermissionDenied
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
@@ -65,15 +65,22 @@ async def _values_of(
     cluster: Cluster, topic: Topic[bytes], options: Options, codec: str | None
 ) -> TypedValues:
     """Look at the newest message, to learn how they are written."""
+    import anyio
+
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.primitives.messaging.topic import Message
 
     samples = []
     with suppress(PermissionDenied):  # it may have the right to publish only
         if newest := (await topic.describe(timeout=options.timeout)).newest:
-            async with topic.subscribe(since=newest - 1) as messages:
-                item = await anext(messages)
-                samples = [item.value] if isinstance(item, Message) else []
+            with anyio.move_on_after(options.timeout) as waiting:
+                async with topic.subscribe(since=newest - 1) as messages:
+                    item = await anext(messages)
+                    samples = [item.value] if isinstance(item, Message) else []
+            if waiting.cancelled_caught:
+                raise OperationTimeout(
+                    f"topic {topic.name!r}: no response within {options.timeout:g} s"
+                )
     return await typed_values(cluster, "topic", topic.name, samples, codec, options.timeout)
 
 

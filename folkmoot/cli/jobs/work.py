@@ -17,6 +17,7 @@ from folkmoot.cli.common.exits import Absent, ExitCode, NotExecutable, TooLong
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
 from folkmoot.cli.contents.resources import tell_if_absent
 from folkmoot.cli.jobs.lock_and_elect import (
+    CONNECT_S,
     Run,
     Times,
     command_argument,
@@ -523,7 +524,7 @@ def registry(options: Options, name: str, service: str | None) -> int:
     "limit",
     type=Number(min=0),
     metavar="SECONDS",
-    help="For `wait`: exit with 75 after this long.  [default: no limit]",
+    help="Maximum time to wait. `wait` then exits with 75.  [default: no limit for `wait`]",
 )
 @click.argument("name", type=NAME)
 @click.argument("action", type=click.Choice(["get", "down", "wait", "set"]), default="get")
@@ -543,6 +544,9 @@ def latch(options: Options, limit: float | None, name: str, action: str, number:
 
     if (action == "set") != (number is not None) and action != "down":
         raise click.UsageError(f"{action} {'needs a' if action == 'set' else 'takes no'} number")
+
+    if limit is not None:  # 0 asks whether the latch is open, which still needs a connection
+        options.timeout = max(limit, CONNECT_S) if action == "wait" else limit or CONNECT_S
 
     async def use(cluster: Cluster) -> int:
         found = cluster.latch(name)

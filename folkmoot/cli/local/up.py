@@ -98,13 +98,15 @@ def up(
     if add:
         if nodes or port or data or tls:
             raise click.UsageError("--add cannot be used with --nodes, --port, --data or --tls")
+        ready_s = options.at_least(READY_TIMEOUT_S)
         code = running.run(lambda signals: add_server(options, machines), is_stream=True)
         return ExitCode.OK if code > 128 else code
     with local_cluster(nodes=nodes, port=port, data=data, machines=machines, tls=tls) as cluster:
         cluster.add_pages()
         teller = Teller(options.out, cluster, verbose=verbose)
         http = local_gateway(options, cluster, port) if gateway else contextlib.nullcontext("")
-        code = running.run(lambda signals: serve(cluster, teller, http), is_stream=True)
+        ready_s = options.at_least(READY_TIMEOUT_S)
+        code = running.run(lambda signals: serve(cluster, teller, http, ready_s), is_stream=True)
     if code > 128:  # stopped by a signal, which is how this command is meant to end
         return ExitCode.OK
     if data is None:
@@ -134,12 +136,15 @@ async def local_gateway(
 
 
 async def serve(
-    cluster: LocalCluster, teller: Teller, gateway: contextlib.AbstractAsyncContextManager[str]
+    cluster: LocalCluster,
+    teller: Teller,
+    gateway: contextlib.AbstractAsyncContextManager[str],
+    ready_s: float,
 ) -> int:
     """Start the servers, and tell what happens until none is left. Ends them all."""
     try:
         cluster.start()
-        leader = await cluster.wait_ready(READY_TIMEOUT_S)
+        leader = await cluster.wait_ready(ready_s)
         async with gateway as address:
             teller.ready(leader, address)
             await teller.follow()

@@ -93,14 +93,13 @@ def check(
 
 
 def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[str, ...]) -> int:
-    from folkmoot.api.url import addresses_of
     from folkmoot.cli.common import running
-    from folkmoot.cli.common.members import look
+    from folkmoot.cli.common.members import survey
 
     async def main(signals: running.Signals) -> int:
         try:
             measures = with_limits({State.WARNING: warning, State.CRITICAL: critical})
-            view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+            view = await survey(options)
         except FolkmootError as error:
             state = State.CRITICAL if isinstance(error, ConnectionLost) else State.UNKNOWN
             return _report(options, [(state, str(error), "")], [])

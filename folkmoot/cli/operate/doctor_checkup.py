@@ -12,7 +12,7 @@ import attrs
 
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.exits import OTHER_RELEASE
-from folkmoot.cli.common.members import ask_member, look
+from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, look
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
 from folkmoot.core.config import NodeConfig
@@ -55,7 +55,7 @@ class Checkup:
         try:
             own = credentials_in(options.load().client.tls)
             self._is_server = own is not None and own.subject.startswith(NODE)
-            anyio.run(self._ask, _addresses(options, server), min(options.timeout, 2.0))
+            anyio.run(self._ask, _addresses(options, server), options.timeout_or(STATUS_TIMEOUT_S))
         except FolkmootError as error:
             is_silent = isinstance(error, ConnectionLost) and not _TURNED_AWAY.search(str(error))
             is_early = server is not None and is_silent
@@ -82,8 +82,9 @@ class Checkup:
     def _try_as_server(self, options: Options, server: NodeConfig) -> None:
         """The operator's certificate is accepted; the server's may not be."""
         options.tls_directory = server.tls.directory
+        timeout_s = options.timeout_or(STATUS_TIMEOUT_S)
         try:
-            anyio.run(lambda: look(_addresses(options, server), timeout_s=2.0))
+            anyio.run(lambda: look(_addresses(options, server), timeout_s=timeout_s))
         except FolkmootError as error:
             advice = "Issue the certificate with this cluster's CA."
             self.findings[HERE].append(judged("certificate", str(error), advice, fails=True))

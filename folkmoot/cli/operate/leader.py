@@ -52,7 +52,7 @@ async def _show(options: Options) -> int:
 async def _transfer(options: Options, node: int) -> int:
     import anyio
 
-    from folkmoot.cli.common.members import ask_member
+    from folkmoot.cli.common.members import ask_member, find_leader
 
     before, view = await _leader(options)
     if node:
@@ -63,7 +63,7 @@ async def _transfer(options: Options, node: int) -> int:
         with anyio.move_on_after(options.timeout):
             while True:
                 await anyio.sleep(POLL_INTERVAL_S)
-                view = await _look(options)
+                view = await find_leader(options)
                 if view.leader is not None and _moved(view.leader.node_id, before.node_id, node):
                     break
     found = view.leader
@@ -79,17 +79,11 @@ def _moved(now: int, before: int, wanted: int) -> bool:
     return now == wanted if wanted else now != before
 
 
-async def _look(options: Options) -> ClusterView:
-    from folkmoot.api.url import addresses_of
-    from folkmoot.cli.common.members import look
-
-    return await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
-
-
 async def _leader(options: Options) -> tuple[MemberView, ClusterView]:
+    from folkmoot.cli.common.members import find_leader
     from folkmoot.core.errors import NoLeader
 
-    view = await _look(options)
+    view = await find_leader(options)
     if view.leader is None:
         raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
     return view.leader, view

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from folkmoot.views.members import ClusterView, MemberView
 
 POLL_S = 0.2
+ASK_TIMEOUT_S = 1.0
 ASK_AGAIN_S = 0.02
 COLUMNS = {
     "node_id": "node",
@@ -385,7 +386,9 @@ def _rows(view: ClusterView) -> list[dict[str, Any]]:
 
 
 async def _ls(options: Options) -> int:
-    return _show(options, await _look(options))
+    from folkmoot.cli.common.members import survey
+
+    return _show(options, await survey(options, ASK_TIMEOUT_S))
 
 
 def _show(options: Options, view: ClusterView) -> int:
@@ -401,7 +404,6 @@ def _show(options: Options, view: ClusterView) -> int:
 
 
 async def _look(options: Options) -> ClusterView:
-    from folkmoot.api.url import addresses_of
-    from folkmoot.cli.common.members import look
+    from folkmoot.cli.common.members import find_leader
 
-    return await look(addresses_of(options.url), timeout_s=min(options.timeout, 1.0))
+    return await find_leader(options, ASK_TIMEOUT_S)

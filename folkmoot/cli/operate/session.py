@@ -38,13 +38,12 @@ def show(options: Options, session_id: int) -> int:
     Piped output has one name and value per line, then a line for each thing the session owns:
     "owns", name, type, kind, count. Exits with 1 if the session does not exist.
     """
-    from folkmoot.api.url import addresses_of
     from folkmoot.cli.common import running
-    from folkmoot.cli.common.members import ask_member, look
+    from folkmoot.cli.common.members import ask_member, find_leader
 
     async def main(signals: running.Signals) -> int:
         # Without a session of its own: a cluster in trouble may give none.
-        view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+        view = await find_leader(options)
         member = view.leader or next((one for one in view.members if one.status), view.members[0])
         if view.leader is None:
             options.notice(

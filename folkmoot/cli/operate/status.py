@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from folkmoot.views.members import ClusterView, MemberView
 
 ASK_TIMEOUT_S = 1.0
-"""A member that has not answered by then is shown as down."""
+"""Without --timeout, a member that has not responded by then is shown as down."""
 
 COLUMNS = {
     "node": "node",
@@ -185,10 +185,9 @@ async def show_sessions(options: Options) -> int:
 
 
 async def _look(options: Options) -> ClusterView:
-    from folkmoot.api.url import addresses_of
-    from folkmoot.cli.common.members import look
+    from folkmoot.cli.common.members import survey
 
-    return await look(addresses_of(options.url), timeout_s=min(options.timeout, ASK_TIMEOUT_S))
+    return await survey(options, ASK_TIMEOUT_S)
 
 
 class Rate:

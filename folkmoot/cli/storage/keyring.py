@@ -105,12 +105,11 @@ def status(options: Options, file: Path, wait: bool) -> int:
 async def _status(options: Options, wanted: str, known: Collection[str], *, wait: bool) -> int:
     import anyio
 
-    from folkmoot.api.url import addresses_of
-    from folkmoot.cli.common.members import look
+    from folkmoot.cli.common.members import survey
 
     said = ""
     while True:
-        view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+        view = await survey(options)
         left = unfinished(view, wanted, known)
         if not (left and wait):
             break

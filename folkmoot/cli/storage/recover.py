@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from folkmoot.core.config import NodeConfig
 
 ASK_S = 2.0
-"""So long each other member has to accept a connection, and again to answer."""
+"""Each other member has at least this long to accept a connection, and again to respond."""
 PRICE = """\
 Without a majority, there is no way to know which writes were acknowledged last. This command
 creates a NEW single-member cluster from this member's data:
@@ -222,7 +222,10 @@ def _check_lost(
             "still running: pass this server's --config, or set FOLKMOOT_TLS_DIRECTORY"
         )
     ids = {one.hex() for one in before}
-    signs = {i: anyio.run(_sign_of_life, one.client_address, ids) for i, one in others.items()}
+    timeout_s = options.at_least(ASK_S)  # a shorter wait could mistake a live member for lost
+    signs = {
+        i: anyio.run(_sign_of_life, one.client_address, ids, timeout_s) for i, one in others.items()
+    }
     living = {i: sign for i, sign in signs.items() if sign and i in old.voters}
     if living and 2 * len(old.voters & {config.node_id, *living}) > len(old.voters):
         raise UsageError(
@@ -232,7 +235,7 @@ def _check_lost(
         )
 
 
-async def _sign_of_life(address: str, cluster_ids: set[str]) -> str:
+async def _sign_of_life(address: str, cluster_ids: set[str], timeout_s: float) -> str:
     """Say why a member may live; empty where it does not. Raises where the cluster surely does."""
     import anyio
 
@@ -241,12 +244,12 @@ async def _sign_of_life(address: str, cluster_ids: set[str]) -> str:
     from folkmoot.transport.address import parse_address
 
     try:
-        with anyio.fail_after(ASK_S):
+        with anyio.fail_after(timeout_s):
             await (await anyio.connect_tcp(*parse_address(address))).aclose()
     except (OSError, UnicodeError):
         return ""
     try:
-        status = await ask(address, "status", timeout_s=ASK_S)
+        status = await ask(address, "status", timeout_s=timeout_s)
     except (ConnectionLost, RemoteProtocolError) as error:  # it is slow, or TLS is set up wrongly
         return f"something listens, and {error}"
     is_old = status["cluster_id"] in cluster_ids
@@ -305,11 +308,10 @@ def drain(options: Options, node: int, undo: bool) -> int:
 async def _drain(options: Options, node: int, *, undo: bool) -> int:
     import anyio
 
-    from folkmoot.api.url import addresses_of
-    from folkmoot.cli.common.members import ask_member, look
+    from folkmoot.cli.common.members import ask_member, survey
     from folkmoot.core.errors import ConnectionLost, Unavailable
 
-    view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 1.0))
+    view = await survey(options, 1.0)
     found = view.member(node)
     if found.status is None:
         raise ConnectionLost(f"member {node} at {found.client_address}: {found.trouble}")

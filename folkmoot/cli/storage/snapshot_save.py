@@ -23,8 +23,7 @@ import anyio
 import anyio.lowlevel
 import attrs
 
-from folkmoot.api.url import addresses_of
-from folkmoot.cli.common.members import look
+from folkmoot.cli.common.members import find_leader
 from folkmoot.cli.common.progress_bar import progress
 from folkmoot.cli.common.server_questions import Conversation, Expected, conversation
 from folkmoot.cli.storage.offline import replayed, stopped_member
@@ -217,7 +216,7 @@ async def _leader(options: Options) -> tuple[ClusterView, MemberView]:
     ends_at, is_said = anyio.current_time() + options.timeout, False
     while True:
         try:
-            view = await look(addresses_of(options.url), timeout_s=min(options.timeout, 2.0))
+            view = await find_leader(options)
             if view.leader is not None:
                 return view, view.leader
             raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
