@@ -168,12 +168,29 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
             "topic.cursor(name)",
             "async with cluster.topic('t').cursor('g'): pass",
         ),
+        (
+            "await cluster.map('m').set('k', 1, nx=True)",
+            "call create()",
+            "assert await cluster.map('m').create('k', 1)",
+        ),
+        (
+            "await cluster.map('m').set('k', 1, fence=cluster.lock('l'))",
+            "is not a grant: pass what acquire() returns",
+            "await cluster.map('m').set('k', 1, fence=await cluster.lock('l').acquire())",
+        ),
+        ("folkmoot.sync.connect", "folkmoot.sync.open(url)", "folkmoot.sync.open('memory://')"),
         ("folkmoot.connect", "folkmoot.open(url)", "folkmoot.open('memory://')"),
     ],
 )
 async def test_a_wrong_guess_names_a_remedy_that_works(program, mistake, advice, remedy):
     assert advice in await program.error(mistake)
     await program.run(remedy)
+
+
+async def test_warning_after_configure_does_not_call_the_settings_original(program):
+    await program.run("s = cluster.semaphore('s', permits=2); await s.configure(permits=5)")
+    with pytest.warns(UserWarning, match="apply only when a resource is created"):
+        await program.run("cluster.semaphore('s', permits=2)")
 
 
 async def test_only_misspellings_are_corrected():

@@ -106,3 +106,7 @@ def open(
 
 if not TYPE_CHECKING:  # for them it takes what is written above
     open = explained(open, {"open(timeout=)": "cluster.wait_ready(timeout=5)"})
+
+    def __getattr__(name: str) -> object:
+        hint = ": write `folkmoot.sync.open(url)`" if name == "connect" else ""
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}{hint}")

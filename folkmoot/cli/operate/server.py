@@ -78,6 +78,7 @@ _SERVER_OPTIONS = (
     click.option(
         "--log-level",
         type=click.Choice(["debug", "info", "warning", "error"]),
+        default="info",
         help="Minimum level that the server logs.  [default info]",
     ),
 )
@@ -98,7 +99,7 @@ def server(
     options: Options,
     /,
     machines: tuple[str, ...],
-    log_level: str | None,
+    log_level: str,
     stop_with_stdin: bool,
     **given: Any,
 ) -> int:
@@ -140,7 +141,7 @@ def server(
         kinds = [load_machine(text) for text in machines]  # only now: they may make log handlers
         errors.replace_bypasses()
         printed.replace_bypasses()
-        start_logging(log_level or "info")
+        start_logging(log_level)
         arguments = config, kinds, options.config, (errors, printed)
         try:
             return anyio.run(

@@ -232,7 +232,7 @@ def restore(
     /,
     file: Path,
     machines: tuple[str, ...],
-    log_level: str | None,
+    log_level: str,
     embedded: bool,
     bump: int | None,
     decrypt_with: str,

@@ -84,7 +84,7 @@ class Client(SessionDriver[ResourceHandle]):
                 is_same_version = held[0] == type_version
                 old, new = (held[1], config) if is_same_version else (held, (type_version, config))
                 text = f"{type_name} {name!r} is already open with {old}; {new} is ignored"
-                warn(f"{text}, as a resource keeps the settings it was created with")
+                warn(f"{text}, because these arguments apply only when a resource is created")
             return known
         target = self.core.targets.make(name, type_name, type_version, config)
         resource = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)

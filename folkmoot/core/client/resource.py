@@ -665,4 +665,9 @@ def fence_pair(fence: object) -> tuple[int, int]:
         raise UsageError(
             f"fence=...: these are several grants; give one: fence=held[{next(iter(fence))!r}]"
         )
-    raise UsageError(f"fence={fence!r}: give the grant itself, not its token: fence=held")
+    if isinstance(fence, int):
+        raise UsageError(f"fence={fence!r}: give the grant itself, not its token: fence=held")
+    raise UsageError(
+        f"fence={fence!r} is not a grant: pass what acquire() returns, or `held` from "
+        "`with ... as held`"
+    )

@@ -118,4 +118,5 @@ def _unknown(
         frame = frame.f_back
     method = frame.f_code
     own = method.co_varnames[: method.co_argcount + method.co_kwonlyargcount]
-    return unknown_option(f"{type(proxy).__name__}.{method.co_name}()", options, [*own, *known])
+    where = f"{type(proxy).__name__}.{method.co_name}()"
+    return unknown_option(where, options, [*own, *known], dir(proxy))
