@@ -137,11 +137,14 @@ __all__ = [
         "async for": "with m.watch() as changes:",
         "len": "m.size()",
         "update": "m.set_many(values)",
-        "setdefault": "m.create(key, value)",
+        "setdefault": "m.create(key, value)` and then `m.get(key)",
+        "put_if_absent": "m.create(key, value)",
+        "setnx": "m.create(key, value)",
+        "view": "with m.cached() as view:",
         "put": "m.set(key, value)",
         "add": "m.create(key, value)",
         "remove": "m.delete(key)",
-        "incr": "cluster.counter(name).add(1)",
+        "incr": 'cluster.counter_map("counts").add(key)',
     }
 )
 class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
@@ -712,7 +715,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         "await": "grant = lock.acquire()",
         "locked": "lock.describe().holder",
         "try_acquire": "lock.acquire_nowait()",
-        "acquire(blocking=)": "lock.acquire_nowait()",
+        "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()",
+        "acquire()": "lock.acquire(timeout=5)` to wait, or `lock.acquire_nowait()",
         "unlock": "lock.release()",
         "token": "with lock as held:` and `held.token",
         "held": "with lock as held:` and `held.held",
@@ -1206,9 +1210,9 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 @instead(
     {
         "await": "grant = semaphore.acquire()",
-        "locked": "semaphore.describe().held",
+        "locked": "state = semaphore.describe()` and `state.held >= state.size",
         "try_acquire": "semaphore.acquire_nowait()",
-        "available_permits": "semaphore.describe().held",
+        "available_permits": "state = semaphore.describe()` and `state.size - state.held",
         "async with": "with semaphore:",
     }
 )
@@ -2121,7 +2125,14 @@ class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
         self._run(lambda: self._async.__aexit__(kind, error, trace), is_interruptible=False)
 
 
-@instead({"with": "counts.add(key)", "await": "counts.add(key)", "+=": "counts.add(key)"})
+@instead(
+    {
+        "with": "counts.add(key)",
+        "await": "counts.add(key)",
+        "+=": "counts.add(key)",
+        "incr": "counts.add(key)",
+    }
+)
 class CounterMap(Map[int]):
     """A map of atomic integer counters. Create one with `cluster.counter_map(name)`."""
 
@@ -2300,7 +2311,7 @@ class IdGenerator(Proxy[_id_generator.IdGenerator]):
         "x[key]": "items.get(position)",
         "x[key] =": "items.set(position, value)",
         "del x[key]": "items.pop(position)",
-        "in": "items.index(value)",
+        "in": "items.index(value) is not None",
         "for": "for item in items.all():",
         "async for": "with items.watch() as changes:",
         "len": "items.size()",
@@ -3910,6 +3921,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         "get": "with topic.subscribe() as messages:",
         "receive": "with topic.subscribe() as messages:",
         "consume": "with topic.cursor(name) as messages:",
+        "consumer": "with topic.cursor(name) as messages:",
+        "subscribe(group=)": "with topic.cursor(name) as messages:",
     }
 )
 class Topic(Proxy[_topic.Topic[V]], Generic[V]):
