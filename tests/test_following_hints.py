@@ -178,6 +178,16 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
             "is not a grant: pass what acquire() returns",
             "await cluster.map('m').set('k', 1, fence=await cluster.lock('l').acquire())",
         ),
+        *[
+            (f"cluster.{mistake}", f"`cluster.{remedy}`", f"async with cluster.{remedy}: pass")
+            for mistake, remedy in [
+                ("lock(name, ttl=30)", "lock(name).hold(ttl=30)"),
+                ("lock(name, expire=30)", "lock(name).hold(ttl=30)"),
+                ("lock(name, blocking_timeout=5)", "lock(name).hold(timeout=5)"),
+                ("semaphore(name, ttl=30)", "semaphore(name, permits=3).hold(ttl=30)"),
+                ("semaphore(name, timeout=5)", "semaphore(name, permits=3).hold(timeout=5)"),
+            ]
+        ],
         ("folkmoot.sync.connect", "folkmoot.sync.open(url)", "folkmoot.sync.open('memory://')"),
         ("folkmoot.connect", "folkmoot.open(url)", "folkmoot.open('memory://')"),
     ],
