@@ -4092,6 +4092,11 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         "await": "with folkmoot.sync.open() as cluster:",
         "connect": "cluster.start()",
         "lock(timeout=)": "cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)",
+        "lock(blocking_timeout=)": "cluster.lock(name).hold(timeout=5)",
+        "lock(ttl=)": "cluster.lock(name).hold(ttl=30)",
+        "lock(expire=)": "cluster.lock(name).hold(ttl=30)",
+        "semaphore(timeout=)": "cluster.semaphore(name, permits=3).hold(timeout=5)",
+        "semaphore(ttl=)": "cluster.semaphore(name, permits=3).hold(ttl=30)",
         "async with": "with folkmoot.sync.open() as cluster:",
     }
 )
