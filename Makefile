@@ -2,6 +2,7 @@
 # stamp files below keep in step with pyproject.toml: `demo` needs the package alone, all others the
 # tools for development as well. Nothing is installed outside this directory.
 # Options: PYTHON=python3.12, ARGS="-k lock" (for tests and bench), SEED=n (for sim and fuzz),
+# THOROUGH=1 (for tests: all seeds and examples, not a sample),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
 # COMPACTION="--keys 100000 --seconds 30" (for bench).
 
@@ -20,8 +21,10 @@ STAMP := $(VENV)/.stamp
 RUN := $(VENV)/.run
 SITE := $(VENV)/.site
 LOWEST := build/lowest
-PYTEST := pytest -n 2 --dist worksteal
-QUICK := --suite quick --hypothesis-profile seeded
+PYTEST := pytest -q --dist worksteal
+QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
+# Tests of real processes often wait for timeouts: a third worker keeps two cores busy.
+LONG := -n 3 --suite long
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 # Many container images set this. Each process that a test starts would compile the package anew.
@@ -29,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-long test-lowest verify fix bench soak sim fuzz docs notes clean
-.PHONY: bugs programs inputs mutants load evidence dist-check
+.PHONY: bugs seeds programs inputs mutants load evidence dist-check
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -37,11 +40,11 @@ help: ## list these targets
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(STAMP) ## run the quick suite: under five minutes on two cores
+test: $(STAMP) ## run the quick suite: about 2.5 minutes on two cores
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
-test-long: $(STAMP) ## run all other tests: real processes, faults, hundreds of simulated clusters
-	$(BIN)/$(PYTEST) --suite long $(ARGS)
+test-long: $(STAMP) ## run all other tests: real processes, faults, simulated clusters
+	$(BIN)/$(PYTEST) $(LONG) $(ARGS)
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
@@ -98,12 +101,15 @@ fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEE
 bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
 	$(BIN)/python -m tests.planted $(if $(SECONDS),--seconds $(SECONDS))
 
+seeds: $(STAMP) ## replace the stored seeds that no longer show their planted bug: BUG=name for one
+	$(BIN)/python -m tests.sim.hunt $(BUG)
+
 inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(PIP) install -e '.[fuzz]'
 	$(BIN)/python -m tests.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, ARGS=consensus only this
-	$(BIN)/python -m tests.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
+	THOROUGH=1 $(BIN)/python -m tests.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict

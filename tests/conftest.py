@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from tests.thorough import scaled
+
 pytest_plugins = ["tests.suites"]
 
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
@@ -16,7 +18,7 @@ for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:
     del os.environ[name]
 
 # A deadline per example would measure the machine, not the code; pytest-timeout catches hangs.
-settings.register_profile("folkmoot", deadline=None, print_blob=True)
+settings.register_profile("folkmoot", max_examples=scaled(30, 100), deadline=None, print_blob=True)
 settings.register_profile("seeded", settings.get_profile("folkmoot"), derandomize=True)
 settings.load_profile("folkmoot")
 
@@ -27,6 +29,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="write what golden scripts and files get into them, to be reviewed as a diff",
     )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Pause the garbage collector, which would take a quarter of the time and free little."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)

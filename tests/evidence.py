@@ -14,6 +14,8 @@ import sys
 import time
 from pathlib import Path
 
+from tests import thorough
+
 ROOT = Path(__file__).parent.parent
 PAGE = ROOT / "docs" / "evidence.md"
 BLOCK = re.compile(
@@ -26,7 +28,8 @@ def renew(page: Path, name: str, commit: str) -> bool:
     """Run one check and put its result into the page; tell whether it has passed."""
     args, began = _blocks(page)[name]["args"], time.monotonic()
     command = [sys.executable, *args.split()]
-    done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True)
+    environment = os.environ | {thorough.VARIABLE: "1"}
+    done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
     print(done.stdout, flush=True)
     heading = (
         f"{time.strftime('%Y-%m-%d')}, commit {commit}, `python {args}`, "

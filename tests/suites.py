@@ -36,6 +36,21 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--suite", choices=["quick", "long"], help="run one suite (default: both)")
 
 
+def is_all_long(path: str) -> bool:
+    """Return whether the rules put a whole file or folder, such as "tests/faults", in `long`."""
+    samples = (f"tests/{pattern}" for pattern in PATTERNS["quick"])
+    return bool(_LONG.match(path)) and not any(sample.startswith(path) for sample in samples)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick suite from importing what it would only deselect."""
+    if config.getoption("--suite") != "quick" or not collection_path.is_relative_to(
+        config.rootpath
+    ):
+        return None
+    return is_all_long(collection_path.relative_to(config.rootpath).as_posix()) or None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[COLLECTED] = [item.nodeid for item in items]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.suites import COLLECTED, PATTERNS, compile_patterns, suite_of
+from tests.suites import COLLECTED, PATTERNS, compile_patterns, is_all_long, suite_of
 
 
 @pytest.mark.parametrize(
@@ -24,6 +24,18 @@ from tests.suites import COLLECTED, PATTERNS, compile_patterns, suite_of
 )
 def test_rule_precedence(node_id, markers, suite):
     assert suite_of(f"tests/{node_id}", markers) == suite
+
+
+def test_the_quick_suite_collects_every_file_that_has_a_quick_test():
+    assert is_all_long("tests/faults")
+    assert is_all_long("tests/e2e/test_page.py")
+    for path in (
+        "tests",
+        "tests/e2e",
+        "tests/e2e/test_failures.py",
+        "tests/transport/test_codec.py",
+    ):
+        assert not is_all_long(path)
 
 
 def test_every_entry_matches_a_test(pytestconfig):

@@ -14,8 +14,9 @@ from tests.fuzz.conversation import Conversation, Found
 from tests.fuzz.impostors import Impostor
 from tests.fuzz.intruders import Intrusion
 from tests.fuzz.planted import PLANTED, planted
+from tests.thorough import scaled
 
-SEEDS, PARTS = 60, 4
+SEEDS, PARTS = scaled(12, 60), 4
 SEARCH = 200
 """So many seeds are tried for a planted defect."""
 
@@ -41,7 +42,7 @@ def test_a_defect_that_let_clients_stop_servers_is_found(name: str) -> None:
 
 @pytest.mark.sim
 def test_nothing_that_members_say_stops_a_server() -> None:
-    for seed in range(12):
+    for seed in range(scaled(4, 12)):
         Impostor(seed).run()
 
 
@@ -61,7 +62,7 @@ def test_an_append_that_is_not_checked_is_found(target: Any, name: str) -> None:
 
 @pytest.mark.sim
 def test_nothing_is_read_or_changed_that_is_not_allowed() -> None:
-    for seed in range(20):
+    for seed in range(scaled(5, 20)):
         Intrusion(seed).run()
 
 

@@ -18,6 +18,7 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack
 from tests.primitives.harness import Harness
 from tests.tables import TABLES, drawn
+from tests.thorough import scaled
 
 POWERS = (10, 16, 27, 30, 31, 32, 40, 50, 53, 62, 63)
 NUMBERS = [
@@ -30,7 +31,7 @@ NUMBERS = [
     (1 << 64) - 1,
 ]
 LONG = 4000
-SEEDS, STEPS = 100, 40
+SEEDS, STEPS = scaled(25, 100), 40
 
 
 def extreme(random: Random, value: Any) -> Any:

@@ -13,6 +13,7 @@ from folkmoot.testing import check_machine
 from tests.low_bounds import LIMITS, PORTIONS, lowered
 from tests.primitives.harness import Twins
 from tests.tables import TABLES, Operation
+from tests.thorough import scaled
 
 CASES = [
     pytest.param(machine, config, id=f"{machine.type_name}-{number}")
@@ -46,7 +47,7 @@ def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operati
 @pytest.mark.parametrize(("machine", "config"), CASES)
 def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str, Any]) -> None:
     operations = with_queries(machine)
-    for seed in range(3):
+    for seed in range(scaled(1, 3)):
         check_machine(machine, operations, config, seed=seed, twins=Twins)
 
 
@@ -54,7 +55,7 @@ def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str
 def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) -> None:
     """Reproduces an election that could not be restored with as many filters as it had taken."""
     operations = with_queries(machine)
-    for seed in range(4):
+    for seed in range(scaled(1, 4)):
         with lowered(seed, PORTIONS, LIMITS):
             check_machine(machine, operations, config, steps=200, seed=seed, twins=Twins)
 
@@ -77,5 +78,5 @@ def test_so_it_is_where_requests_are_some_of_several(
             for parameter, arg in zip(names, args, strict=False)
         ]
 
-    for seed in range(3):
+    for seed in range(scaled(1, 3)):
         check_machine(machine, operations, config, seed=seed, twins=Twins)

@@ -14,8 +14,9 @@ from folkmoot.primitives.coordination.latch_machine import LatchMachine
 from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from tests.primitives.harness import Harness
+from tests.thorough import scaled
 
-seeds = pytest.mark.parametrize("seed", range(20))
+seeds = pytest.mark.parametrize("seed", range(scaled(5, 20)))
 
 
 @attrs.define

@@ -5,11 +5,12 @@ import pytest
 from tests.sim.options import Options
 from tests.sim.scripts import parts
 from tests.sim.simulation import simulate
+from tests.thorough import scaled
 
 pytestmark = [pytest.mark.sim, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, 2, 3][: scaled(1, 3)])
 def test_commands_cancelled_during_an_election_are_dropped(seed):
     def script(world):
         def congest():

@@ -16,6 +16,7 @@ from tests.sim import scripts
 from tests.sim.application import Application, Ask, Call
 from tests.sim.options import Options
 from tests.sim.simulation import simulate
+from tests.thorough import scaled
 
 pytestmark = pytest.mark.sim
 
@@ -24,7 +25,7 @@ FREEING = {"release", "withdraw", "delete", "pop", "clear", "unsubscribe"}
 _on_answer = Application.on_answer
 
 
-@pytest.mark.parametrize("first", [0, 10, 20])
+@pytest.mark.parametrize("first", range(0, scaled(10, 30), 10))
 def test_commands_are_refused_while_the_leader_is_short_of_room_and_nothing_else_is(
     first: int,
 ) -> None:

@@ -1,6 +1,6 @@
 """Each planted bug is caught, by a seed or by a script, which without the bug is clean.
 
-The seeds are stored; `python -m tests.sim.hunt` stores them anew.
+The seeds are stored; `make seeds` replaces the stale ones.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def test_a_planted_bug_is_caught(bug: str) -> None:
     caught = next((seed for seed in SEEDS[bug] if is_caught(bug, seed)), None)
     assert caught is not None, (
         f"{bug} does not show in the seeds {SEEDS[bug]} any more. If the product has changed, find "
-        "others: .venv/bin/python -m tests.sim.hunt"
+        f"others: make seeds BUG={bug}"
     )
     clean(*run_of(bug, caught))
 

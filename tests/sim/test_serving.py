@@ -21,6 +21,7 @@ from tests.sim.member import Member
 from tests.sim.options import Options
 from tests.sim.scripts import both, catch, parts
 from tests.sim.simulation import Simulation, simulate
+from tests.thorough import scaled
 
 pytestmark = pytest.mark.sim
 
@@ -103,7 +104,7 @@ class Waits:
             self.world.scheduler.after(LOOK_S, self.look)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, 2][: scaled(1, 2)])
 @pytest.mark.parametrize(
     "cut",
     [
@@ -130,7 +131,7 @@ def test_a_cut_costs_a_client_less_than_two_seconds_and_never_its_session(
     assert waits[0].longest_s < LONGEST_S
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 4])
+@pytest.mark.parametrize("seed", [1, 2, 3, 4][: scaled(2, 4)])
 def test_a_client_that_was_given_one_address_goes_on_while_the_cluster_serves(seed: int) -> None:
     """Reproduces clients that were cut off for ever once the server of their URL was gone and the
     leader, which they had moved to, had restarted.
@@ -153,7 +154,7 @@ def test_a_client_that_was_given_one_address_goes_on_while_the_cluster_serves(se
     assert waits[0].longest_s < 2 * LONGEST_S
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", [1, 2][: scaled(1, 2)])
 def test_after_an_outage_that_outlasts_the_sessions_every_client_is_served_at_once(
     seed: int,
 ) -> None:

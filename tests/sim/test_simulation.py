@@ -16,9 +16,12 @@ from tests.sim.options import Options
 from tests.sim.scheduler import Scheduler, Timer
 from tests.sim.simulation import clean, simulate
 from tests.sim.trace import SOMETIMES
+from tests.thorough import scaled
 
-SEEDS = 400
+SEEDS = scaled(30, 400)
+SEEDS_WITH_CHANGES = scaled(10, 60)
 CHUNK = 10
+REPEATED = [3, 17, 66, 141][: scaled(1, 4)]
 
 pytestmark = pytest.mark.sim
 
@@ -33,7 +36,7 @@ def test_seeds(first: int) -> None:
     assert counts["entries committed"] > 50 * CHUNK
 
 
-@pytest.mark.parametrize("first", range(0, 60, CHUNK))
+@pytest.mark.parametrize("first", range(0, SEEDS_WITH_CHANGES, CHUNK))
 def test_seeds_while_members_change(first: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(first, first + CHUNK):
@@ -41,7 +44,7 @@ def test_seeds_while_members_change(first: int) -> None:
     assert counts["changes of members"] > 3 * CHUNK
 
 
-@pytest.mark.parametrize("first", range(0, 60, CHUNK))
+@pytest.mark.parametrize("first", range(0, SEEDS_WITH_CHANGES, CHUNK))
 def test_seeds_while_servers_and_disks_are_mixed_up(first: int) -> None:
     counts: Counter[str] = Counter()
     for seed in range(first, first + CHUNK):
@@ -49,7 +52,7 @@ def test_seeds_while_servers_and_disks_are_mixed_up(first: int) -> None:
     assert min(counts["stranger servers"], counts["members refused"]) > CHUNK
 
 
-@pytest.mark.parametrize("seed", [3, 17, 66, 141])
+@pytest.mark.parametrize("seed", REPEATED)
 def test_a_seed_gives_the_same_trace_again(seed: int) -> None:
     first, second = simulate(Options.draw(seed)), simulate(Options.draw(seed))
     assert first.digest == second.digest
@@ -76,7 +79,7 @@ def test_a_seed_gives_the_same_trace_whatever_strings_hash_to() -> None:
     assert len(digests[0]) == 2 * 65
 
 
-@pytest.mark.parametrize("seed", [3, 17, 66, 141])
+@pytest.mark.parametrize("seed", REPEATED)
 def test_a_seed_gives_the_same_trace_however_sum_rounds(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -12,11 +12,12 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import Simulation, simulate
 from tests.core.scratch import Client, Log
+from tests.thorough import scaled
 
 JOBS = 20
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(scaled(8, 30)))
 def test_at_any_moment_nothing_is_lost_and_nothing_raised_early(seed: int) -> None:
     """Reproduces jobs that were acknowledged undone, and offers that failed beside a release."""
     done: set[int] = set()

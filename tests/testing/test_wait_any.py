@@ -17,6 +17,7 @@ from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.replica.serving.command_gate import CommandGate
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
+from tests.thorough import scaled
 
 LICENCES = ("a", "b", "c")
 
@@ -95,7 +96,7 @@ def test_what_cannot_be_waited_for_so_is_refused() -> None:
     run(program)
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(scaled(3, 12)))
 def test_nobody_ever_gets_two(seed: int) -> None:
     """What was granted stands in the journal, also where it was given back at once."""
     won: list[str] = []

@@ -14,6 +14,7 @@ import pytest
 from folkmoot.core.errors import Unavailable
 from folkmoot.core.raft import HardState, Role
 from tests.core.raft.network import Envelope, Network, voters
+from tests.thorough import scaled
 
 
 class Chaos:
@@ -165,14 +166,14 @@ class Chaos:
                 assert node.applied_index >= newest, (node.node_id, node.applied_index, newest)
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_random_faults_while_members_change(seed: int) -> None:
     chaos = Chaos(seed, 3, spares=3)
     chaos.run(15.0)
     chaos.demand_progress()
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_random_faults(seed: int) -> None:
     chaos = Chaos(seed, 3 if seed % 3 else 5)
     chaos.run(15.0)

@@ -35,6 +35,7 @@ from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
 from tests.core.client_driver import CLUSTER, Driver
+from tests.thorough import scaled
 
 TIMEOUT_S = 3.0
 WINDOW = 5
@@ -457,4 +458,6 @@ class SessionMachine(RuleBasedStateMachine):
 
 
 TestSessionClient = SessionMachine.TestCase
-TestSessionClient.settings = settings(max_examples=100, stateful_step_count=40, deadline=None)
+TestSessionClient.settings = settings(
+    max_examples=scaled(50, 100), stateful_step_count=40, deadline=None
+)

@@ -25,6 +25,7 @@ from tests.core.transfers import (
     set_chunk_bytes,
     world_of,
 )
+from tests.thorough import scaled
 
 
 @pytest.fixture(autouse=True)
@@ -157,7 +158,7 @@ def test_each_frame_may_come_twice() -> None:
     assert len(world[3].events(SnapshotTaken)) == 1
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(scaled(4, 12)))
 def test_frames_may_come_in_any_order_late_or_never(seed: int) -> None:
     world, rng = world_of(), random.Random(seed)
     late: list[Wired] = []

@@ -16,6 +16,7 @@ from folkmoot.core.state.deadlock import ALL_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import Client, Log
+from tests.thorough import scaled
 
 KINDS = {"a": "lock", "b": "lock", "c": "lock", "some": "semaphore", "book": "read_write_lock"}
 CONFIGS = {"some": {"permits": 3}}
@@ -142,7 +143,7 @@ def histories(rng: random.Random, steps: int) -> Iterator[tuple[World, Task, Any
             world.log.restart()
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_exactly_those_are_refused_who_would_wait_for_ever(seed: int) -> None:
     refused = 0
     for world, task, answer in histories(random.Random(seed), 120):

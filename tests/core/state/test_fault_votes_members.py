@@ -42,6 +42,7 @@ from tests.core.state.test_fault_votes import (
     said,
     settle,
 )
+from tests.thorough import scaled
 
 
 def change(world: Members, voting: Collection[int], learning: Collection[int] = ()) -> None:
@@ -279,7 +280,7 @@ def verdicts(reports: Reports, index: int) -> Iterator[tuple[Key, Fault]]:
             yield key, case.verdict
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(scaled(2, 8)))
 def test_all_that_have_read_a_log_have_the_same_verdicts(seed: int) -> None:
     """Wherever their snapshots end, and whether they read the log at the start or applied it."""
     story = Story(seed)

@@ -19,8 +19,9 @@ from folkmoot.core.protocol.batch import Kind, decode_batch
 from folkmoot.core.protocol.client_frames import decode_operations
 from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.core.histories import KEYS, MACHINES, History
+from tests.thorough import scaled
 
-HISTORIES, BATCHES = 20, 30
+HISTORIES, BATCHES = scaled(5, 20), 30
 """Histories of each machine, and their length."""
 KINDS = [kind.type_name for kind in MACHINES]
 TELL = "from tests.core.state import test_hash_seeds as test; test.tell(*test.KINDS)"

@@ -19,6 +19,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive
 from tests.core.careless import FAULTS, Careless
 from tests.core.scratch import Client, Log, Scratch
+from tests.thorough import scaled
 
 NARROW = LimitsConfig(session_window=8, session_events_max=16, kept_bytes_max=1 << 14)
 """So that sessions overflow: one by its events, all by what they keep together."""
@@ -166,7 +167,7 @@ def replay(log: Log) -> Iterator[tuple[Any, bytes]]:
         yield told.apply(decode_batch(data)), told.digest()
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_who_is_told_of_faults_is_in_the_same_state_after_every_batch(seed: int) -> None:
     story = Story(seed)
     story.tell(60)

@@ -18,6 +18,7 @@ from folkmoot.transport.codec import pack
 from tests.core.scratch import REGISTRY, named
 from tests.core.snapshot_twin import SnapshotTwin, finish, restore
 from tests.core.twin import Twin
+from tests.thorough import scaled
 
 LIMITS = LimitsConfig(
     sessions_max=4,
@@ -370,7 +371,7 @@ def random_step(log: RandomLog, random: Random) -> None:
         log.commit(random.choice([0, 0, 1, 5, 40]))
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(scaled(10, 40)))
 def test_a_random_log_of_a_seed(seed: int) -> None:
     random = Random(seed)
     log = RandomLog()

@@ -24,10 +24,11 @@ from folkmoot.transport.codec import pack, unpack
 from tests import low_bounds
 from tests.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server
 from tests.core.snapshot_twin import SnapshotTwin, restore
+from tests.thorough import scaled
 
 BATCHES = 30
 SEEDS = 30
-"""Per test, of which there are ten."""
+"""Per test case."""
 
 
 @pytest.mark.parametrize("kind", MACHINES, ids=[kind.type_name for kind in MACHINES])
@@ -37,7 +38,7 @@ def test_every_command_of_every_machine_has_its_part_in_the_histories(kind: Any)
     assert drawn == set(kind.commands) - {"fault"}
 
 
-@pytest.mark.parametrize("part", range(10))
+@pytest.mark.parametrize("part", range(scaled(2, 10)))
 def test_restored_and_applied_equals_applied(part: int) -> None:
     restored = 0
     for seed in range(part * SEEDS, (part + 1) * SEEDS):
@@ -51,7 +52,7 @@ def test_restored_and_applied_equals_applied(part: int) -> None:
     assert restored > 2 * SEEDS, "too few restarts to show anything"
 
 
-@pytest.mark.parametrize("part", range(4))
+@pytest.mark.parametrize("part", range(scaled(1, 4)))
 def test_so_it_is_at_the_bounds(part: int) -> None:
     for seed in range(part * SEEDS, (part + 1) * SEEDS):
         with low_bounds.lowered(seed, low_bounds.PORTIONS, low_bounds.LIMITS):
@@ -59,7 +60,7 @@ def test_so_it_is_at_the_bounds(part: int) -> None:
 
 
 def test_a_release_with_lower_limits_restores_what_is_beyond_them() -> None:
-    for seed in range(2 * SEEDS):
+    for seed in range(scaled(15, 60)):
         history, random = History(seed), Random(seed)
         history.run(BATCHES, compacts=False)
         server = history.servers[0]

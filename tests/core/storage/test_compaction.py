@@ -17,6 +17,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from tests.core.storage.history import Compactor, contents, equal, small_steps
 from tests.core.storage.support import open_log
 from tests.core.storage.transfers import begun
+from tests.thorough import scaled
 
 
 def reopened(files: MemoryFiles) -> LogStore:
@@ -34,7 +35,7 @@ def check(store: LogStore, compactor: Compactor) -> None:
     store.snapshot.loaded(source)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(scaled(10, 40)))
 def test_the_snapshot_holds_what_lives(seed: int) -> None:
     files = MemoryFiles()
     compactor = begun(seed, files, keys=Random(seed).choice((3, 12, 200)))

@@ -27,6 +27,7 @@ from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.stored_snapshot import ItemsFile, file_names
 from tests.core.storage.history import Contents, History, contents, equal, small_steps, trim
 from tests.core.storage.support import open_log
+from tests.thorough import scaled
 
 SEEDS = st.integers(0, 1 << 32)
 SHARES = st.floats(0, 1)
@@ -346,7 +347,7 @@ class CompactionMachine(RuleBasedStateMachine):
         assert index == self.store.start.index or self.store.boundary_from(index) == index
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_random_lifetimes(seed: int) -> None:
     """Do what the rules do, drawn from a seed alone: many times faster, for planted twins."""
     rng = Random(seed)
@@ -411,6 +412,6 @@ def kept_of(items_files: Sequence[ItemsFile]) -> list[tuple[object, ...]]:
 
 
 CompactionMachine.TestCase.settings = settings(
-    max_examples=80, stateful_step_count=40, deadline=None
+    max_examples=scaled(25, 80), stateful_step_count=40, deadline=None
 )
 TestCompactionMachine = CompactionMachine.TestCase

@@ -18,6 +18,7 @@ from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
 from tests.core.storage.support import Log
+from tests.thorough import scaled
 
 SEEDS = st.none() | st.integers(0, 1 << 32)
 
@@ -155,5 +156,7 @@ class LogMachine(RuleBasedStateMachine):
             assert store.read(middle.last_index, 1) == [middle]
 
 
-LogMachine.TestCase.settings = settings(max_examples=120, stateful_step_count=30, deadline=None)
+LogMachine.TestCase.settings = settings(
+    max_examples=scaled(40, 120), stateful_step_count=30, deadline=None
+)
 TestLogMachine = LogMachine.TestCase

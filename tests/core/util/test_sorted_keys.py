@@ -6,6 +6,7 @@ from hypothesis import given, settings
 
 from folkmoot.core.util import sorted_keys
 from folkmoot.core.util.sorted_keys import SortedKeys
+from tests.thorough import scaled
 
 NAMES = st.integers(0, 40).map(lambda number: f"{number:02}")
 
@@ -25,7 +26,7 @@ def test_keys_walk_in_order_from_any_point(bucket: int, monkeypatch: pytest.Monk
     monkeypatch.setattr(sorted_keys, "_LATE_MAX", 3)
     doings = st.sampled_from(["add", "load", "load", "remove"])
 
-    @settings(max_examples=100)
+    @settings(max_examples=scaled(30, 100))
     @given(st.lists(NAMES, unique=True), st.lists(st.tuples(doings, NAMES), max_size=60), NAMES)
     def check(first: list[str], steps: list[tuple[str, str]], start: str) -> None:
         keys, model = SortedKeys[str](), set[str]()

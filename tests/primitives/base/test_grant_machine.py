@@ -16,6 +16,7 @@ from folkmoot.primitives.locking.read_write_lock_machine import ALL, ReadWriteLo
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins
+from tests.thorough import scaled
 
 SESSIONS = st.integers(1, 3)
 Waiting = tuple[int, int, int, int | None]
@@ -219,7 +220,7 @@ class ReadWriteLockAgainstLists(HeldAgainstLists):
 TestSemaphore = SemaphoreAgainstLists.TestCase
 TestReadWriteLock = ReadWriteLockAgainstLists.TestCase
 TestSemaphore.settings = TestReadWriteLock.settings = settings(
-    max_examples=100, stateful_step_count=30
+    max_examples=scaled(30, 100), stateful_step_count=30
 )
 
 

@@ -13,6 +13,7 @@ from folkmoot.primitives.base.grant_queue import Claim, GrantQueue
 from folkmoot.primitives.coordination.election_machine import LISTED_BYTES_MAX, ElectionMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins
+from tests.thorough import scaled
 
 SESSIONS = st.integers(1, 3)
 
@@ -245,7 +246,7 @@ class ElectionAgainstList(RuleBasedStateMachine):
 
 
 TestElectionAgainstList = ElectionAgainstList.TestCase
-TestElectionAgainstList.settings = settings(max_examples=150, stateful_step_count=30)
+TestElectionAgainstList.settings = settings(max_examples=scaled(40, 150), stateful_step_count=30)
 
 
 def test_bug_i1_a_deposed_leaders_token_is_fenced() -> None:

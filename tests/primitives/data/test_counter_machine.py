@@ -13,6 +13,7 @@ from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMa
 from folkmoot.primitives.watching import range_waiters as _range_waiters
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness
+from tests.thorough import scaled
 
 NUMBERS = st.integers(-6, 6)
 SESSIONS = st.integers(1, 3)
@@ -147,7 +148,7 @@ class CounterAgainstInt(RuleBasedStateMachine):
         assert self.harness.machine.idle() is idle
 
 
-CounterAgainstInt.TestCase.settings = settings(max_examples=60, stateful_step_count=40)
+CounterAgainstInt.TestCase.settings = settings(max_examples=scaled(20, 60), stateful_step_count=40)
 test_against_an_int = CounterAgainstInt.TestCase
 
 

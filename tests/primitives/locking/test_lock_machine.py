@@ -13,6 +13,7 @@ from folkmoot.primitives.base.grant_machine import PARTIES_LISTED_MAX
 from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins
+from tests.thorough import scaled
 
 SESSIONS = st.integers(1, 3)
 Claim = tuple[int, int]
@@ -200,7 +201,7 @@ class LockAgainstList(RuleBasedStateMachine):
 
 
 TestLockAgainstList = LockAgainstList.TestCase
-TestLockAgainstList.settings = settings(max_examples=150, stateful_step_count=30)
+TestLockAgainstList.settings = settings(max_examples=scaled(40, 150), stateful_step_count=30)
 
 
 @pytest.mark.parametrize(

@@ -24,6 +24,7 @@ from folkmoot.primitives.watching.subscription_table import (
 from folkmoot.testing.machine import Event
 from folkmoot.transport.codec import pack, unpack
 from tests.primitives.harness import Harness
+from tests.thorough import scaled
 
 KEYS = st.sampled_from(["a", "a", "a", "aa", "aa", "", "ab", "b", "é", "\U0001f600"])
 VALUES = st.sampled_from([b"", b"1", b"2", bytes(60)])
@@ -245,7 +246,7 @@ class MapAgainstDict(RuleBasedStateMachine):
         assert self.harness.digest() == self.twin.digest()
 
 
-MapAgainstDict.TestCase.settings = settings(max_examples=100, stateful_step_count=40)
+MapAgainstDict.TestCase.settings = settings(max_examples=scaled(30, 100), stateful_step_count=40)
 test_against_a_dict = MapAgainstDict.TestCase
 
 

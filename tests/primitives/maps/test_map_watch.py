@@ -16,6 +16,7 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.watching.watch import Resync
 from tests.primitives.fake_resource import FakeResource
 from tests.primitives.harness import Harness
+from tests.thorough import scaled
 
 NAMES = ["a", "aa", "ab", "b", "ba", "c", "d", "z"]
 KEYS = st.sampled_from(NAMES)
@@ -94,7 +95,7 @@ def short_pages() -> Iterator[None]:
 def test_changes_replayed_on_the_snapshot_give_the_map_at_every_revision(
     initial: bool, buffer: int
 ) -> None:
-    @settings(max_examples=60)
+    @settings(max_examples=scaled(20, 60))
     @given(
         before=BEFORE,
         gaps=GAPS,
@@ -147,7 +148,7 @@ async def follow(
     assert not world.harness.machine._subscriptions  # type: ignore[attr-defined]
 
 
-@settings(max_examples=200)
+@settings(max_examples=scaled(50, 200))
 @given(
     before=BEFORE,
     gaps=GAPS,

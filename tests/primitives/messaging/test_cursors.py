@@ -8,6 +8,7 @@ import pytest
 
 from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
+from tests.thorough import scaled
 
 
 def made(cursors: Cursors, name: str, acknowledged: int) -> Cursor:
@@ -38,7 +39,7 @@ def test_a_name_that_is_used_again_is_another_cursor() -> None:
         made(cursors, "a", 1)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_the_lowest_is_the_least_of_all(seed: int) -> None:
     random, cursors, model = Random(seed), Cursors(), dict[str, Cursor]()
     names = "abcdefgh"[: random.randrange(1, 9)]

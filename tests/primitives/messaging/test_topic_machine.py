@@ -15,6 +15,7 @@ from folkmoot.primitives.messaging._topic_messages import PAGE_BYTES_MAX
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins
+from tests.thorough import scaled
 
 SESSIONS = st.integers(1, 3)
 NAMES = st.sampled_from(["a", "b"])
@@ -215,7 +216,7 @@ class TopicAgainstLists(RuleBasedStateMachine):
 
 
 TestTopicAgainstLists = TopicAgainstLists.TestCase
-TestTopicAgainstLists.settings = settings(max_examples=300, stateful_step_count=40)
+TestTopicAgainstLists.settings = settings(max_examples=scaled(60, 300), stateful_step_count=40)
 
 
 @pytest.mark.parametrize(

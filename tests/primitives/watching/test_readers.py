@@ -16,6 +16,7 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.primitives.test_nothing_left_behind import run
+from tests.thorough import scaled
 
 KEYS = "abcdefghijklmnopqrst"
 
@@ -26,7 +27,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("small_pages")
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(2, 4)))
 def test_a_watch_that_is_polled_gets_a_state_that_takes_many_reads(seed: int) -> None:
     """Reproduces a Resync that began anew with each read, and so never came."""
     random, states = Random(seed), dict[int, dict[str, int]]()

@@ -18,6 +18,7 @@ from folkmoot.core.replica.membership.founding import (
 )
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
+from tests.thorough import scaled
 
 
 def listed(count: int) -> tuple[Member, ...]:
@@ -98,7 +99,7 @@ class Directories:
 
 @pytest.mark.parametrize("count", [2, 3, 5])
 def test_all_found_one_cluster_in_the_end(count: int) -> None:
-    for seed in range(60):
+    for seed in range(scaled(15, 60)):
         world = Directories(count, seed)
         for _ in range(300):
             world.step(wipes=False)
@@ -115,7 +116,8 @@ def test_all_found_one_cluster_in_the_end(count: int) -> None:
 def test_a_wiped_directory_never_votes_in_a_cluster_that_has_begun(count: int) -> None:
     """Whatever is lost and when: who votes in a cluster is one of the directories that it is of."""
     begun = 0
-    for seed in range(300):
+    seeds = scaled(60, 300)
+    for seed in range(seeds):
         world = Directories(count, seed)
         for _ in range(400):
             world.step(wipes=True)
@@ -125,7 +127,7 @@ def test_a_wiped_directory_never_votes_in_a_cluster_that_has_begun(count: int) -
             assert len(directories) <= count, "a directory took the place of another"
         voting = [one for found in world.voted.values() for one in found]
         assert len(voting) == len(set(voting)), "a directory votes in two clusters"
-    assert begun > 100
+    assert begun > seeds / 3
 
 
 def introductions(*configs: NodeConfig) -> tuple[Founding, Introduction]:
