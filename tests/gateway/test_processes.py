@@ -101,7 +101,9 @@ def test_up_prints_working_curl_lines(flags):
 @pytest.fixture(scope="module")
 def programs(tmp_path_factory):
     tmp_path = tmp_path_factory.mktemp("examples")
-    subprocess.run(["go", "build", "-o", tmp_path / "go", EXAMPLES / "increment.go"], check=True)
+    # Without a build cache, optimizing the standard library takes most of the time.
+    build = ["go", "build", "-gcflags=all=-N -l", "-o", tmp_path / "go", EXAMPLES / "increment.go"]
+    subprocess.run(build, env=os.environ | {"CGO_ENABLED": "0"}, check=True)
     return [
         ["sh", EXAMPLES / "increment.sh"],
         ["node", EXAMPLES / "increment.mjs"],

@@ -15,6 +15,7 @@ from tests.primitives.harness import Twins
 from tests.tables import TABLES, Operation
 from tests.thorough import scaled
 
+STEPS = scaled(300, 500)
 CASES = [
     pytest.param(machine, config, id=f"{machine.type_name}-{number}")
     for machine in BUILTIN_MACHINES
@@ -48,7 +49,7 @@ def with_queries(machine: type[Machine]) -> Callable[[Random, int], list[Operati
 def test_a_restored_machine_is_the_same(machine: type[Machine], config: dict[str, Any]) -> None:
     operations = with_queries(machine)
     for seed in range(scaled(1, 3)):
-        check_machine(machine, operations, config, seed=seed, twins=Twins)
+        check_machine(machine, operations, config, steps=STEPS, seed=seed, twins=Twins)
 
 
 @pytest.mark.parametrize(("machine", "config"), CASES)
@@ -79,4 +80,4 @@ def test_so_it_is_where_requests_are_some_of_several(
         ]
 
     for seed in range(scaled(1, 3)):
-        check_machine(machine, operations, config, seed=seed, twins=Twins)
+        check_machine(machine, operations, config, steps=STEPS, seed=seed, twins=Twins)

@@ -12,7 +12,6 @@ from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core import histories
 from tests.core.histories import History
-from tests.thorough import scaled
 
 PROVEN = [kind for kind in BUILTIN_MACHINES if kind.is_proven]
 
@@ -39,15 +38,14 @@ def test_a_proven_machine_supersedes_only_what_it_owns(
         remove(self, index, ordinal)
 
     monkeypatch.setattr(OwnedItems, "remove", counted)
-    seeds = scaled(15, 30)
-    for seed in range(seeds):
+    for seed in range(30):
         history = History(seed)
         history.kinds = [kind.type_name]
         history.run(30)
         assert not [failed for then in history.thens for failed in then.applied.failed], seed
         restored += history.restored
-    assert restored > 25 * seeds / 30
-    assert superseded > 500 * seeds / 30
+    assert restored > 25
+    assert superseded > 500
 
 
 def test_the_account_of_items() -> None:

@@ -347,7 +347,7 @@ class CompactionMachine(RuleBasedStateMachine):
         assert index == self.store.start.index or self.store.boundary_from(index) == index
 
 
-@pytest.mark.parametrize("seed", range(scaled(5, 20)))
+@pytest.mark.parametrize("seed", range(20))
 def test_random_lifetimes(seed: int) -> None:
     """Do what the rules do, drawn from a seed alone: many times faster, for planted twins."""
     rng = Random(seed)

@@ -13,6 +13,7 @@ import folkmoot
 from folkmoot.api.stored_values import record_codec
 from folkmoot.core.client.connections import Connection
 from folkmoot.testing import simulate
+from tests.thorough import scaled
 
 
 @pytest.fixture
@@ -238,7 +239,7 @@ def test_view_is_stale_until_it_has_reloaded():
 
 
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 9))]
+    "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, scaled(3, 9)))]
 )
 def test_transactions_are_whole_under_faults(seed, separate_frames):
     async def work(sim, offset):
