@@ -18,7 +18,6 @@ from folkmoot.api.cluster import Cluster
 from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.types import ConnectionState
 from folkmoot.node import Node
 from folkmoot.sync import proxy, thread, views
 from folkmoot.transport.tcp import TcpTransport
@@ -91,7 +90,7 @@ def _restartable_async_clusters() -> Iterator[None]:
         yield
     finally:
         for cluster in set(REDIRECTION.started.copy()) - earlier:
-            if cluster.state is ConnectionState.CLOSED:
+            if not cluster.client.is_running:
                 REDIRECTION.started.discard(cluster)
                 vars(cluster).update(vars(cluster.again()))
 
@@ -99,7 +98,7 @@ def _restartable_async_clusters() -> Iterator[None]:
 def _warn_of_running_clusters() -> None:
     running: set[Cluster] = set(REDIRECTION.started.copy())
     for cluster in running - {session.cluster for session in proxy._OPEN.copy()}:
-        if cluster.state is not ConnectionState.CLOSED:
+        if cluster.client.is_running:
             text = (
                 f"{cluster!r} was started before this test, so it does not use "
                 "folkmoot_app_cluster. Start the application in a function-scoped fixture"

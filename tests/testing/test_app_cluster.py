@@ -2,6 +2,7 @@
 
 import re
 import sys
+import warnings
 from pathlib import Path
 from types import ModuleType
 
@@ -122,6 +123,15 @@ def test_a_global_async_cluster_starts_in_each_test():
     for _ in range(2):
         with redirect_to_new_server(()):
             assert anyio.run(lifespan) == 1
+
+
+def test_a_cluster_that_failed_to_start_is_not_reported(tmp_path):
+    with folkmoot.sync.open(tmp_path):
+        second = folkmoot.open(tmp_path)
+        with pytest.raises(folkmoot.FolkmootError, match="is held by"):
+            anyio.run(second.start)
+    with warnings.catch_warnings(record=True) as caught, redirect_to_new_server(()):
+        assert not caught
 
 
 def test_an_async_cluster_that_already_runs_is_reported():
