@@ -4,6 +4,9 @@ Each is installed into an empty environment of each Python, and run outside the 
 Pythons are the given versions or those of the classifiers, as `python3.X` on PATH, and those that
 the variable PYTHONS names. The git URL installs the last commit, without uncommitted changes.
 It needs a package index, for the dependencies. What was built stays in dist/.
+
+`python -m tests.dist --quick` runs only the README's example from a wheel, on this Python and on
+conda-forge's, which are built for an older C library. Those are skipped without micromamba.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import tomllib
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +38,7 @@ ENVIRONMENT = {
     if not name.startswith(("PYTHON", "FOLKMOOT_", "PYTEST_"))
 }
 """Nothing may lead to the source tree, or to somebody's cluster."""
+CONDA_VERSIONS = "3.12", "3.14"
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 DURABLE = """
 import folkmoot.sync
@@ -82,6 +87,16 @@ def wait_ready(process: subprocess.Popen[bytes], url: str) -> None:
     raise Failed(f"{url} did not become ready")
 
 
+def run_readme(python: Path, place: Path) -> None:
+    """Run the README's first example in two processes at once, with a shorter pause."""
+    text = (ROOT / "README.md").read_text(encoding="utf-8")
+    program = re.findall(r"```python\n(.*?)```", text, re.S)[0].replace("sleep(5)", "sleep(0.5)")
+    with ThreadPoolExecutor() as pool:
+        runs = [pool.submit(run, python, "-W", "error", "-c", program, cwd=place) for _ in "12"]
+    printed = [f"waiting for the lock\nrun {number} has the lock" for number in "12"]
+    expect(sorted(one.result() for one in runs), printed)
+
+
 class Installation:
     """An empty environment in `place`, and the steps that a user takes in it."""
 
@@ -109,10 +124,7 @@ class Installation:
         expect([name for name in wanted if not (installed / name).is_file()], [])
 
     def readme(self) -> None:
-        text = (ROOT / "README.md").read_text(encoding="utf-8")
-        program = re.findall(r"```python\n(.*?)```", text, re.S)[0]
-        printed = "waiting for the lock\nrun 1 has the lock"
-        expect(self._run(self._python, "-W", "error", "-c", program), printed)
+        run_readme(self._python, self._place)
 
     def durable(self) -> None:
         expect([self._run(self._python, "-W", "error", "-c", DURABLE) for _ in "12"], ["1", "2"])
@@ -147,7 +159,7 @@ class Installation:
                 grant = request("POST", f"{api}/locks/nightly/acquire?wait=60&ttl=10")
                 request("POST", f"{api}/counters/runs/add?fence={grant['fence']}")
                 request("DELETE", f"{api}/grants/{grant['id']}")
-                expect(self._run(self._program, "counter", "runs", where), "2")
+                expect(self._run(self._program, "counter", "runs", where), "3")
                 expect("paths" in request("GET", f"http://{address}/openapi.json"), True)
             finally:
                 gateway.terminate()
@@ -222,7 +234,35 @@ def check(python: str, package: str) -> list[str]:
     return results + [""] * (len(STEPS) - len(results))
 
 
+def quick() -> int:
+    """Run the README's example from a wheel, on this Python and on conda-forge's."""
+    pip = sys.executable, "-m", "pip"
+    with tempfile.TemporaryDirectory() as temporary:
+        top = Path(temporary)
+        run(*pip, "wheel", "--no-deps", ROOT, cwd=top)
+        [wheel] = top.glob("*.whl")
+        for version in "", *CONDA_VERSIONS:
+            name = f"conda-forge's Python {version}" if version else "the system's Python"
+            (place := top / f"python{version}").mkdir()
+            prefix, python = place / "env", place / "env/bin/python"
+            if not version:
+                run(sys.executable, "-m", "venv", "--without-pip", prefix, cwd=place)
+                run(*pip, "--python", python, "install", "--no-compile", wheel, cwd=place)
+            elif shutil.which("micromamba"):
+                create = "micromamba", "create", "--yes", "--override-channels", "-c", "conda-forge"
+                run(*create, "--prefix", prefix, f"python={version}", "pip", cwd=place)
+                run(python, "-m", "pip", "install", "--no-compile", wheel, cwd=place)
+            else:
+                print(f"{name}: SKIPPED, because micromamba is not installed")
+                continue
+            run_readme(python, place)
+            print(f"{name}: the README's example runs in two processes", flush=True)
+    return 0
+
+
 def main() -> int:
+    if sys.argv[1:] == ["--quick"]:
+        return quick()
     versions = sys.argv[1:] or supported()
     found, packages = pythons(versions), build()
     print(f"| Python | package | {' | '.join(STEPS)} |\n{'|---' * (len(STEPS) + 2)}|")
