@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import selectors
 import sys
@@ -14,6 +15,7 @@ from functools import partial
 from importlib import import_module
 from queue import Empty
 
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError, FolkmootError
 from folkmoot.core.runtime import native, real_time
 from folkmoot.sync.host import Host
@@ -133,9 +135,17 @@ class LoopThread:
             with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
                 runner.run(self._serve())
         except Exception as error:
-            if hasattr(self, "_wake"):
+            if not hasattr(self, "_wake"):
+                self._started.put(error)
+            elif isinstance(error, OSError) and error.errno == errno.EBADF:
+                # uWSGI closes all descriptors just before it replaces the process.
+                self._is_stopped = self.is_closing = True
+                loggers.general.warning(
+                    "folkmoot.sync has stopped, because the process closed its file descriptors. "
+                    "To keep using it, open clusters after that step"
+                )
+            else:
                 raise
-            self._started.put(error)
         finally:
             self._ident = None  # a later thread may get the same one
 
