@@ -165,11 +165,15 @@ def _check_room(directory: Path, backup: Backup) -> None:
 def _build(
     options: Options, directory: Path, backup: Backup, content: FirstContent, keyring: Keyring
 ) -> None:
+    from folkmoot.cli.storage.offline import keep_owner
+
     beside = directory.absolute().with_name(directory.absolute().name + SUFFIX)
     with _built_beside(beside, keyring) as files:
         with progress(options, "writing", backup.table.size_bytes) as bar:
             bar.finish(write_directory(files, backup, content))
         _refuse_existing(directory)
+        if directory.is_dir():  # prepared for a service, and about to be replaced
+            keep_owner([*beside.rglob("*"), beside], directory)
         try:
             beside.rename(directory.absolute())
         except OSError as error:

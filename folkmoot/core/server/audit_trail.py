@@ -11,7 +11,6 @@ gets little of the queue.
 from __future__ import annotations
 
 import json
-import os
 import queue
 import threading
 from collections import Counter
@@ -24,6 +23,7 @@ from folkmoot.core.config import AuditConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.storage.ownership import open_inheriting
 
 log = loggers.server
 
@@ -129,7 +129,7 @@ class AuditTrail:
         with suppress(FileNotFoundError):
             if path.stat().st_size + len(line) > self._bytes_max // _PARTS[name]:
                 path.replace(path.with_name(f"{name}.1"))
-        with open(path, "ab", opener=lambda where, how: os.open(where, how, 0o600)) as file:
+        with open(path, "ab", opener=lambda _, flags: open_inheriting(path, flags)) as file:
             file.write(line)
 
 

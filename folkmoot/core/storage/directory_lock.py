@@ -23,6 +23,7 @@ import time
 from pathlib import Path
 
 from folkmoot.core.errors import DirectoryLocked, StorageError
+from folkmoot.core.storage.ownership import open_inheriting
 
 _NAME = "LOCK"
 _HELD = (errno.EAGAIN, errno.EACCES)
@@ -82,7 +83,7 @@ class DirectoryLock:
         if not is_writable and not (self._root / _NAME).exists():
             return
         flags = os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY
-        self._file = handle = os.open(self._root / _NAME, flags | os.O_CLOEXEC, 0o600)
+        self._file = handle = open_inheriting(self._root / _NAME, flags | os.O_CLOEXEC)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:

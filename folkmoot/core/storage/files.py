@@ -12,7 +12,7 @@ failpoints: `MemoryFiles` counts the calls and cuts the power at the n-th. There
 the real disk pays nothing for them.
 
 A name is relative to the data directory, with at most one `/`. Files get mode 0600, directories
-0700.
+0700. Under root, new ones get the owner of the locked directory.
 
 What is assumed of the disk and the file system (and no more than this):
 - after `sync(name)` returned, the bytes written to that file before survive a power cut;
@@ -36,6 +36,7 @@ from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
+from folkmoot.core.storage.ownership import inherit_owner, open_inheriting, permission_advice
 
 if TYPE_CHECKING:
     from folkmoot.core.storage.directory_lock import DirectoryLock
@@ -117,15 +118,6 @@ def own_names(files: Files, subdir: str) -> list[str]:
     return [name for name in files.list(subdir) if _OWN_NAME.fullmatch(name)]
 
 
-def _failed(what: str, error: OSError) -> StorageError:
-    """Translate, once and for all, what the operating system said."""
-    if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return StorageFull(f"{what}: {error.strerror}; free space on this disk and start again")
-    return StorageError(
-        f"{what}: {error.strerror} (errno {error.errno}); check the disk and its log"
-    )
-
-
 class DirectoryFiles:
     """A real directory.
 
@@ -162,7 +154,7 @@ class DirectoryFiles:
                 self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
                 self._sync_path(self.root.parent)
         except OSError as error:
-            raise _failed(f"cannot make the data directory {self.root}", error) from error
+            raise self._failed(f"cannot make the data directory {self.root}", error) from error
 
     @property
     def root(self) -> Path:
@@ -202,7 +194,7 @@ class DirectoryFiles:
         try:
             self._lock, self._process = DirectoryLock(self.root), os.getpid()
         except OSError as error:
-            raise _failed(f"cannot lock {self.root}", error) from error
+            raise self._failed(f"cannot lock {self.root}", error) from error
         self._keep_spares()
         _LOCKED.add(self)
 
@@ -216,7 +208,7 @@ class DirectoryFiles:
             flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
             self._handles[name] = self._open(path, flags)
         except OSError as error:
-            raise _failed(f"cannot create {path}", error) from error
+            raise self._failed(f"cannot create {path}", error) from error
         self.extend(name, size_bytes)
 
     def extend(self, name: str, size_bytes: int) -> None:
@@ -239,7 +231,7 @@ class DirectoryFiles:
                 done += more
         except OSError as error:
             what = f"cannot write {len(data)} bytes at offset {offset} of {self.root / name}"
-            raise _failed(what, error) from error
+            raise self._failed(what, error) from error
 
     def read(self, name: str, offset: int = 0, size_bytes: int | None = None) -> bytes:
         """Read through a handle of its own. Safe in any thread."""
@@ -262,7 +254,7 @@ class DirectoryFiles:
             finally:
                 self._close(handle)
         except OSError as error:
-            raise _failed(f"cannot read {path} at offset {offset}", error) from error
+            raise self._failed(f"cannot read {path} at offset {offset}", error) from error
 
     def size(self, name: str) -> int:
         """Return the file's size in bytes."""
@@ -270,7 +262,7 @@ class DirectoryFiles:
         try:
             return path.stat().st_size
         except OSError as error:
-            raise _failed(f"cannot look at {path}", error) from error
+            raise self._failed(f"cannot look at {path}", error) from error
 
     def truncate(self, name: str, size_bytes: int) -> None:
         """Cut the file."""
@@ -279,14 +271,14 @@ class DirectoryFiles:
         try:
             os.ftruncate(self._handle(name), size_bytes)
         except OSError as error:
-            raise _failed(f"cannot cut {self.root / name} to {size_bytes}", error) from error
+            raise self._failed(f"cannot cut {self.root / name} to {size_bytes}", error) from error
 
     def sync(self, name: str) -> None:
         """Make it durable. An error is final: the kernel may have dropped the bytes."""
         try:
             _datasync(self._handle(name))
         except OSError as error:
-            raise _failed(f"cannot sync {self.root / name}", error) from error
+            raise self._failed(f"cannot sync {self.root / name}", error) from error
 
     def release(self, name: str) -> None:
         """Close the handle."""
@@ -295,7 +287,7 @@ class DirectoryFiles:
             try:
                 self._close(handle)
             except OSError as error:
-                raise _failed(f"cannot close {self.root / name}", error) from error
+                raise self._failed(f"cannot close {self.root / name}", error) from error
 
     def rename(self, old: str, new: str) -> None:
         """Rename, into a directory that is made where it is missing. Kept handles are closed."""
@@ -306,7 +298,7 @@ class DirectoryFiles:
             self._make_directory((self.root / new).parent)
             (self.root / old).replace(self.root / new)
         except OSError as error:
-            raise _failed(f"cannot rename {self.root / old} to {new}", error) from error
+            raise self._failed(f"cannot rename {self.root / old} to {new}", error) from error
 
     def unlink(self, name: str) -> None:
         """Remove the file."""
@@ -315,14 +307,14 @@ class DirectoryFiles:
         try:
             (self.root / name).unlink()
         except OSError as error:
-            raise _failed(f"cannot remove {self.root / name}", error) from error
+            raise self._failed(f"cannot remove {self.root / name}", error) from error
 
     def sync_dir(self, subdir: str = "") -> None:
         """Make the directory's names durable."""
         try:
             self._sync_path(self.root / subdir)
         except OSError as error:
-            raise _failed(f"cannot sync the directory {self.root / subdir}", error) from error
+            raise self._failed(f"cannot sync the directory {self.root / subdir}", error) from error
 
     def list(self, subdir: str = "") -> list[str]:
         """Return the names, sorted."""
@@ -332,7 +324,7 @@ class DirectoryFiles:
         except FileNotFoundError:
             return []
         except OSError as error:
-            raise _failed(f"cannot list {path}", error) from error
+            raise self._failed(f"cannot list {path}", error) from error
 
     def free_bytes(self) -> int:
         """Return what the file system leaves to this user; a quota may leave less."""
@@ -340,7 +332,7 @@ class DirectoryFiles:
         try:
             found = os.statvfs(self.root)
         except OSError as error:
-            raise _failed(f"cannot ask how much is free at {self.root}", error) from error
+            raise self._failed(f"cannot ask how much is free at {self.root}", error) from error
         return found.f_bavail * found.f_frsize
 
     def close(self) -> None:
@@ -353,6 +345,15 @@ class DirectoryFiles:
         while self._spares:
             os.close(self._spares.pop())
 
+    def _failed(self, what: str, error: OSError) -> StorageError:
+        """Translate an error of the operating system, and add the remedy."""
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            return StorageFull(f"{what}: {error.strerror}; free space on this disk and start again")
+        advice = "check the disk and its log"
+        if error.errno == errno.EACCES:
+            advice = permission_advice(Path(error.filename or self._root), self._root)
+        return StorageError(f"{what}: {error.strerror} (errno {error.errno}); {advice}")
+
     def _handle(self, name: str) -> int:
         handle = self._handles.get(name)
         if handle is None:
@@ -361,7 +362,7 @@ class DirectoryFiles:
             try:
                 handle = self._open(path, os.O_RDWR)
             except OSError as error:
-                raise _failed(f"cannot open {path}", error) from error
+                raise self._failed(f"cannot open {path}", error) from error
             self._handles[name] = handle
         return handle
 
@@ -370,12 +371,16 @@ class DirectoryFiles:
             try:
                 self._lock.check()
             except OSError as error:
-                raise _failed(f"cannot look after the lock of {self.root}", error) from error
+                raise self._failed(f"cannot look after the lock of {self.root}", error) from error
 
     def _make_directory(self, path: Path) -> None:
         """Make a directory where it is missing; its own name is durable then."""
         if not path.is_dir():
             path.mkdir(mode=0o700, exist_ok=True)
+            if self._lock is not None:
+                handle = self._open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+                inherit_owner(handle, self.root)
+                self._close(handle)
             self._sync_path(self.root)
 
     def _sync_path(self, path: Path) -> None:
@@ -386,7 +391,9 @@ class DirectoryFiles:
             self._close(handle)
 
     def _open(self, path: Path, flags: int) -> int:
-        return self._spared(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))
+        if self._lock is None:  # not a data directory: a backup, for example, stays its creator's
+            return self._spared(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))
+        return self._spared(lambda: open_inheriting(path, flags | os.O_CLOEXEC))
 
     def _close(self, handle: int) -> None:
         os.close(handle)

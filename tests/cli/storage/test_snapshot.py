@@ -454,6 +454,14 @@ def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Pa
     assert {one.stat().st_uid for one in (directory, *directory.rglob("*"))} == {owner}
 
 
+def test_a_restore_into_an_empty_directory_keeps_its_owner(saved: Path, tmp_path: Path) -> None:
+    new, owner = tmp_path / "new", os.geteuid() or 4242
+    new.mkdir()
+    os.chown(new, owner, -1)
+    assert restore(saved, new, *MACHINES) == 0
+    assert {one.stat().st_uid for one in (new, *new.rglob("*"))} == {owner}
+
+
 def test_the_working_copy_is_made_where_that_is_asked_for(directory: Path) -> None:
     elsewhere = directory.with_name("elsewhere")
     elsewhere.mkdir()
