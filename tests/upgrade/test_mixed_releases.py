@@ -20,7 +20,8 @@ from tests.upgrade.archives import HERE, extract
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
-RELEASES = ["b5d269ed"]
+RELEASES = ["b5d269ed", "581bcc88"]
+BEFORE_0_4 = {"b5d269ed"}
 ROOT = HERE.parents[1]
 
 
@@ -115,7 +116,7 @@ async def test_old_client_uses_every_primitive(release, old_environment, tmp_pat
         assert found[name] == with_old_server[name]  # the others contain log indexes or names
 
 
-async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment):
+async def test_cluster_upgrades_one_server_at_a_time_under_load(release, old_environment):
     with local_cluster(nodes=3, port=0) as servers:
         with mock.patch.dict(os.environ, old_environment):
             servers.start()
@@ -137,9 +138,11 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment)
                 for leader in (1, 3):  # while the cluster is mixed, a new and an old server
                     await transfer(servers, leader)
                     await advance()
-                    if server is not servers.servers[-1]:
+                    if release in BEFORE_0_4 and server is not servers.servers[-1]:
                         with pytest.raises(folkmoot.BadCommand, match="add_ttl"):
                             await add_ttl(servers.servers[leader - 1])
+                    else:
+                        await add_ttl(servers.servers[leader - 1])
             await client.stdin.aclose()
             counts = json.loads(await output.receive_until(b"\n", 1000))
         for server in servers.servers:
@@ -154,6 +157,7 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(old_environment)
             assert "Traceback" not in server.log_path.read_text()
 
 
+@pytest.mark.parametrize("release", sorted(BEFORE_0_4), indirect=True)
 async def test_client_records_codecs_once_its_server_is_upgraded(old_environment):
     with local_cluster(nodes=1, port=0) as servers:
         with mock.patch.dict(os.environ, old_environment):
@@ -167,6 +171,11 @@ async def test_client_records_codecs_once_its_server_is_upgraded(old_environment
             assert await cluster.codec_of("old") is None
             with pytest.raises(folkmoot.BadCommand, match="feature level 3"):
                 await cluster.set_codec("old", "json")
+            lock = cluster.lock("l")
+            async with lock.hold(ttl=60) as held:
+                with pytest.raises(folkmoot.BadCommand, match="upgrade all servers, or omit add="):
+                    await lock.extend(held, 1, add=True)
+                await lock.extend(held, 61)
             [server] = servers.servers
             server.signal(signal.SIGTERM)
             assert await anyio.to_thread.run_sync(server.process.wait, 30) == 0

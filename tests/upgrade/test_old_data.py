@@ -98,7 +98,8 @@ async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
 
 
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"b0092ac6", "ef5a9e7b", "0.1.0", "0.2.0", "0.3.0", "b5d269ed", "0.4.0"} <= {*ARCHIVES}
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0"} <= {*ARCHIVES}
+    assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
 async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) -> None:
