@@ -30,6 +30,7 @@ from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Req
 from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
 from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.waiting import Waiting
@@ -51,6 +52,7 @@ __all__ = [
     "Held",
     "HeldMachine",
     "Key",
+    "Lease",
     "LimitExceeded",
     "Machine",
     "Milliseconds",

@@ -688,6 +688,7 @@ class Cluster:
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
     ) -> Locks:
         """Hold several locks together: `async with cluster.locks("a", "b") as held`.
 
@@ -699,6 +700,7 @@ class Cluster:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
             ttl: Seconds after which the locks are revoked, counted from when all are held.
             label: Text shown with this request in `describe()`.
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             An async context manager that yields the grants, keyed by name.
@@ -708,7 +710,7 @@ class Cluster:
             LockLost: A lock was lost before the block ended.
             UsageError: No names, or too many, were given.
         """
-        return Locks({name: self.lock(name) for name in names}, timeout, ttl, label)
+        return Locks({name: self.lock(name) for name in names}, timeout, ttl, label, lease)
 
     def transaction(self, *, timeout: Duration | None = None) -> Transaction:
         """Apply writes to several resources atomically.

@@ -33,7 +33,8 @@ from folkmoot.core.errors import LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base import grant_proxy as _held
 from folkmoot.primitives.base import guarded_grant as _guarded_grant
-from folkmoot.primitives.base.guarded_grant import WrongFunction
+from folkmoot.primitives.base.guarded_grant import WrongFunction, claim_of
+from folkmoot.primitives.base.lease_claim import retract
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.locking import locks
 from folkmoot.primitives.messaging import queue, schedule
@@ -186,10 +187,10 @@ class Grant:
     async def _before_release(self, caller: Caller) -> None:
         """This thread is about to say that its work has ended."""
 
-    def _abandon(self) -> None:
-        """Give back what nobody will, without waiting. Nothing happens where it is released."""
+    def _abandon(self, *, was_received: bool = True) -> None:
+        """Release it without waiting, unless it is released already."""
         self._body.leave()
-        _end_as_cancelled(self._async, self._process)
+        _end_as_cancelled(self._async, self._process, was_received=was_received)
 
     def __reduce__(self) -> NoReturn:
         raise _guarded_grant.cannot_be_sent(self)
@@ -329,7 +330,8 @@ class Locks:
                     stack.enter_context(grant)
                 self._stack = stack.pop_all()
         except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
-            self._give_back_all()
+            for grant in self._grants.values():
+                _retract(grant)
             raise
         return self._grants
 
@@ -392,7 +394,7 @@ class Guarded(Generic[G]):
             _release_when_forgotten(grant)
             return grant.__enter__()
         except BaseException:  # Ctrl-C, perhaps: then nobody leaves it
-            _give_back(grant)
+            _retract(grant)
             raise
 
     @watched
@@ -448,7 +450,7 @@ def obtain_all(
 
     async def give_back(_: None) -> None:
         for grant in obtained.values():
-            _give_back(grant)
+            _retract(grant)
 
     update_request(this_caller(), is_acquiring=True)
     cluster.run(wait, give_back)
@@ -496,10 +498,20 @@ def _give_back(grant: Grant | None) -> None:
         grant._abandon()  # noqa: SLF001 - of this module
 
 
-def _end_as_cancelled(counterpart: _guarded_grant.Grant, process: object) -> None:
+def _retract(grant: Grant | None) -> None:
+    """Give back a grant that never reached its caller, unless another call of a lease has it."""
+    if grant is not None:
+        grant._abandon(was_received=False)  # noqa: SLF001 - of this module
+
+
+def _end_as_cancelled(
+    counterpart: _guarded_grant.Grant, process: object, *, was_received: bool = True
+) -> None:
     """End a grant as a cancelled body does: unlike `release`, also one that is revoked."""
 
     async def drop() -> None:
+        if not was_received:
+            retract(claim_of(counterpart))
         await counterpart.body_ended(asyncio.CancelledError())
 
     if process is this_process():  # a fork holds nothing of its parent's
@@ -516,6 +528,7 @@ def _release_when_forgotten(grant: Grant) -> None:
 async def _stay_behind(counterparts: Iterable[_guarded_grant.Grant]) -> None:
     """Give these back unused, and end the daemon thread."""
     for counterpart in counterparts:
+        retract(claim_of(counterpart))
         with suppress(NotHeld):
             await counterpart.put_back()
     end_daemon()

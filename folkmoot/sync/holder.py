@@ -78,7 +78,7 @@ class _Sessions:
         for session in open_sessions():
             if session.is_started:
                 session.cluster.client.is_ending = True
-        found = [one for one in _beside(me) if one.block is not None or one.claim.is_granted]
+        found = [one for one in _beside(me) if one.block is not None or one.claim.is_relied_on]
         for holder in found:
             holder.lost.set()
         return bool(found)

@@ -39,9 +39,29 @@ class Kept(Generic[K]):
         """Whether other clients can see it, as far as this client knows.
 
         After session expiry it is false until the client has rejoined, which requires the name to
-        be free.
+        be free. With a lease, it is false once the lease may have expired.
         """
         return self._process is this_process() and self._async.is_listed
+
+    def obtain(self) -> Self:
+        """Add the entry without a block. It stays until `leave()`, or until its owner ends.
+
+        With a lease, any process can repeat this, which replaces the value. An interrupted call
+        may have added the entry: repeat it, or call `leave()`.
+
+        Returns:
+            This object.
+        """
+        self._cluster.run(self._async.obtain)
+        return self
+
+    def leave(self, *, timeout: Duration | None = None) -> None:
+        """Remove the entry. Idempotent. With a lease, it need not be added through this object.
+
+        Args:
+            timeout: Seconds to wait for the response. The removal continues after a timeout.
+        """
+        self._cluster.clean_up(lambda: self._async.leave(timeout=timeout))
 
     def __enter__(self) -> Self:
         enter(self._cluster, self, self._async)

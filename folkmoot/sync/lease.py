@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Awaitable, Callable
 from types import TracebackType
 from typing import Any, NoReturn, Self
@@ -10,9 +11,12 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base import lease as _lease
+from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.grant import Grant, Guarded
+from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase
 from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.thread import this_process
 
 
 @instead({"async with": "with lease:", "await": "lease.renew()", "release": "lease.revoke()"})
@@ -32,15 +36,19 @@ class Lease:
         self._cluster = cluster
         self._found = cluster.run(get)
         self._session = cluster.session()
-        self._block: Guarded[Grant] | None = None
+        self._grant: Grant | None = None
+        """The grant behind its `with` block."""
+        self._lost: tuple[object, Lost] | None = None
+        """The event of `lost`, and the process that it belongs to."""
 
     @property
     def _async(self) -> _lease.Lease:
         """The counterpart in this process. A forked child continues with its own client."""
         session = self._cluster.session()
         if session is not self._session:
+            if not session.is_started:
+                self._cluster.start()
             self._found, self._session = self._found._in(session.cluster.client), session  # noqa: SLF001
-            self._block = None
         return self._found
 
     @property
@@ -67,6 +75,39 @@ class Lease:
     def remaining(self) -> float:
         """Seconds for which it cannot expire, as far as this client knows. Does no I/O."""
         return self._found.remaining
+
+    @property
+    def lost(self) -> threading.Event:
+        """An event that is set when the lease is lost, but not when this object revokes it.
+
+        The lease is lost when it expires, when someone else revokes it, when this client cannot
+        confirm a renewal in time, or when the cluster object is closed. A forked child has its own
+        event.
+        """
+        return self._loss()
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Register a callback for when `lost` is set. If it already is, the callback starts now.
+
+        Args:
+            callback: Called without arguments in a new thread. An `async def` runs there in its
+                own asyncio event loop.
+        """
+        check_callback(callback, takes_argument=False)
+        self._loss().add(callback)
+
+    def _loss(self) -> Lost:
+        if self._lost is None or self._lost[0] is not this_process():
+            self._cluster.run(self._watch, is_interruptible=False)
+        assert self._lost is not None, f"{self!r} is not watched"
+        return self._lost[1]
+
+    async def _watch(self) -> None:
+        process = this_process()
+        if self._lost is None or self._lost[0] is not process:
+            lost = Lost(lambda: process is not this_process() or claim.loss() is not None)
+            claim = self._async._watch(lost.set)  # noqa: SLF001 - its counterpart
+            self._lost = process, lost
 
     def check(self) -> None:
         """Verify that time remains. Does no I/O and is safe in any thread.
@@ -96,17 +137,34 @@ class Lease:
         Args:
             timeout: Seconds to wait for the response. `None` means no limit.
         """
-        self._cluster.run(lambda: self._async.revoke(timeout=timeout))
+
+        async def revoke() -> None:
+            self._lost = self._lost or (this_process(), Lost())
+            await self._async.revoke(timeout=timeout)
+
+        self._cluster.run(revoke)
 
     def __enter__(self) -> Self:
-        if self._block is not None and self._session is self._cluster.session():
+        undo, grant = unless_left(self), None
+        if self._is_entered():
             raise UsageError(f"{self!r} is already entered: enter it once, around all its users")
-        undo = unless_left(self)
         block = Guarded(self._cluster, Grant, lambda: self._async._guarded(), repr(self))  # noqa: SLF001
-        grant = block.__enter__()
-        undo.append(grant._abandon)  # noqa: SLF001
-        self._block = block
+        try:
+            grant = self._grant = block.obtain()
+            undo.append(grant._abandon)  # noqa: SLF001
+            self._loss()
+            grant.__enter__()
+        except BaseException:  # such as Ctrl-C: `__exit__` will not be called
+            if grant is not None:
+                grant._abandon()  # noqa: SLF001
+            raise
         return self
+
+    def _is_entered(self) -> bool:
+        grant = self._grant
+        if grant is None or grant._process is not this_process():  # noqa: SLF001
+            return False
+        return grant._body.block is not None  # noqa: SLF001
 
     @watched
     def __exit__(
@@ -115,9 +173,8 @@ class Lease:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        block, self._block = self._block, None
-        if block is not None:
-            block.__exit__(kind, error, trace)
+        if self._grant is not None and self._is_entered():  # a fork leaves it to its parent
+            self._grant.__exit__(kind, error, trace)
 
     def __reduce__(self) -> NoReturn:
         raise _lease.cannot_be_sent(self)

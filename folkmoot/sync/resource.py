@@ -7,6 +7,7 @@ from typing import Any, TypeVar, TypeVarTuple, overload
 from folkmoot.core.client import resource
 from folkmoot.core.client.resource import Fence, Operation
 from folkmoot.core.types import Consistency, Duration
+from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
 
 R = TypeVar("R")
@@ -23,6 +24,7 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         *args: *Args,
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
+        lease: Lease | None = None,
     ) -> R: ...
     @overload
     def command(
@@ -31,6 +33,7 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         *args: object,
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
+        lease: Lease | None = None,
     ) -> Any: ...
     def command(  # type: ignore[misc]  # mypy does not match *Args with Any
         self,
@@ -38,6 +41,7 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
         *args: Any,
         timeout: Duration | None = None,
         fence: Fence | tuple[int, int] | None = None,
+        lease: Lease | None = None,
     ) -> Any:
         """Run a command. Without a timeout, it waits for as long as the session lasts.
 
@@ -46,6 +50,7 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
             *args: The operation's arguments, as plain data.
             timeout: Seconds to wait for the response. `None` means no limit.
             fence: A grant that must still be held when the command is applied.
+            lease: Act for this lease: the machine sees its number as `context.session`.
 
         Returns:
             The command's result.
@@ -57,7 +62,9 @@ class ResourceHandle(Proxy[resource.ResourceHandle]):
             SessionExpired: The session expired and the command was not applied.
         """
         return self._run(
-            lambda: self._async.command(operation, *args, timeout=timeout, fence=fence)
+            lambda: self._async.command(
+                operation, *args, timeout=timeout, fence=fence, lease=async_lease(lease)
+            )
         )
 
     @overload

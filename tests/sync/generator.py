@@ -87,7 +87,8 @@ BY_HAND = {
     """,
     "Election.run": """
         lead = call_under(self._cluster, function, Term)
-        return self._run(lambda: self._async.run(lead, value=value, priority=priority))
+        how: Any = {"value": value, "priority": priority}
+        return self._run(lambda: self._async.run(lead, **how, lease=async_lease(lease)))
     """,
     "Held.release": """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
@@ -106,7 +107,7 @@ BY_HAND = {
     """,
     "Cluster.locks": """
         how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
-        return Locks(self, lambda cluster: cluster.locks(*names, **how))
+        return Locks(self, lambda cluster: cluster.locks(*names, **how, lease=async_lease(lease)))
     """,
     "Cluster.wait_any": """
         return obtain_any(self, what, timeout)

@@ -147,6 +147,28 @@ class Fence(Protocol):
         ...
 
 
+class Owner(Protocol):
+    """What can be passed as `lease=`: a `Lease`."""
+
+    def _scope(self, client: SessionDriver[ResourceHandle], fence: Any) -> LeaseScope:
+        """Return what makes a command of this client act for it."""
+
+
+def checked_lease(lease: Owner) -> Owner:
+    """Raise UsageError unless this is a lease."""
+    if not callable(getattr(lease, "_scope", None)):
+        raise not_a_lease(lease)
+    return lease
+
+
+def not_a_lease(given: object) -> UsageError:
+    """Return the error for a wrong `lease=`. It omits the value, which may be the secret ID."""
+    return UsageError(
+        f"lease= takes a Lease, not {type(given).__name__}: create one with cluster.lease(), "
+        "or pass its ID to cluster.find_lease()"
+    )
+
+
 class Awaited:
     """A command, read or admin request that a task waits for."""
 
@@ -443,6 +465,7 @@ class ResourceHandle:
         *args: *Args,
         timeout: Duration | None = None,
         fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> R: ...
     @overload
     async def command(
@@ -451,6 +474,7 @@ class ResourceHandle:
         *args: object,
         timeout: Duration | None = None,
         fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> Any: ...
     async def command(  # type: ignore[misc]  # mypy does not match *Args with Any
         self,
@@ -458,6 +482,7 @@ class ResourceHandle:
         *args: Any,
         timeout: Duration | None = None,
         fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> Any:
         """Run a command. Without a timeout, it waits for as long as the session lasts.
 
@@ -466,6 +491,7 @@ class ResourceHandle:
             *args: The operation's arguments, as plain data.
             timeout: Seconds to wait for the response. `None` means no limit.
             fence: A grant that must still be held when the command is applied.
+            lease: Act for this lease: the machine sees its number as `context.session`.
 
         Returns:
             The command's result.
@@ -481,7 +507,7 @@ class ResourceHandle:
             self.client.unreported.check_write()
         if self.client.transactions:
             self.client.transactions.note_write(self.target, operation)
-        call = self.send(operation, *args, fence=fence)
+        call = self.send(operation, *args, fence=fence, lease=lease)
         try:
             return await call.wait(timeout_s)
         except BaseException:
@@ -495,16 +521,22 @@ class ResourceHandle:
         operation: Operation[*Args, R],
         *args: *Args,
         fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> Call[R]: ...
     @overload
     def send(
-        self, operation: str, *args: object, fence: Fence | Scope | None = None
+        self,
+        operation: str,
+        *args: object,
+        fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> Call[Any]: ...
     def send(  # type: ignore[misc]  # mypy does not match *Args with Any
         self,
         operation: Any,
         *args: Any,
         fence: Fence | Scope | None = None,
+        lease: Owner | None = None,
     ) -> Call[Any]:
         """Issue a command without waiting. Commands are applied in the order issued.
 
@@ -512,6 +544,7 @@ class ResourceHandle:
             operation: The machine's method, or its name.
             *args: The operation's arguments, as plain data.
             fence: A grant that must still be held when the command is applied.
+            lease: Act for this lease: the machine sees its number as `context.session`.
 
         Returns:
             A `Call` whose `wait()` returns the result.
@@ -526,6 +559,8 @@ class ResourceHandle:
         if self.target.deleted:
             raise self._deleted()
         name = name_of(operation, "command", self.machine)
+        if lease is not None:
+            fence = checked_lease(lease)._scope(self.client, fence)  # noqa: SLF001 - for this call
         call = self.call_type(self, name, args, None if fence is None else _scope(fence))
         self.client.issue(call)
         return call

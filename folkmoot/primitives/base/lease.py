@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, NoReturn, Self
@@ -17,6 +17,7 @@ from typing import Any, NoReturn, Self
 import attrs
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline
+from folkmoot.core.client.resource import not_a_lease
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, LeaseLost, OperationTimeout, UsageError
 from folkmoot.core.protocol.lease_scope import (
@@ -25,16 +26,17 @@ from folkmoot.core.protocol.lease_scope import (
     LEASE_TTL_MAX_MS,
     LEASE_TTL_MIN_MS,
     NEEDS_UPGRADE,
+    LeaseScope,
 )
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.lease_commands import LISTED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
-from folkmoot.primitives.base.claim import ClaimKind, Outcome
+from folkmoot.primitives.base.claim import Claim, ClaimKind, Outcome
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded
 from folkmoot.primitives.base.lease_claim import LeaseClaim, LeaseRequest, request_for
-from folkmoot.primitives.base.lease_state import REVOKED, Client, LeaseState
+from folkmoot.primitives.base.lease_state import RETRY_MAX_S, REVOKED, Client, LeaseState
 from folkmoot.primitives.base.options import WriteOptions
 
 _ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
@@ -161,14 +163,28 @@ class Lease:
 
         async def obtain() -> Grant:
             await self._state.ensure_live(self._deadline(None))
-            return Grant(_Keeper(self._state))
+            return Grant(_Keeper(self._state, renews=True))
 
         return Guarded(obtain, repr(self))
 
+    def _watch(self, on_lost: Callable[[], None]) -> Claim:
+        """Return a claim that is lost with the lease, and does not renew it."""
+        claim = _Keeper(self._state, renews=False)
+        claim.on_lost = on_lost
+        if claim.ending is not None:
+            on_lost()
+        return claim
+
+    def _scope(self, client: Client, fence: Any) -> LeaseScope:
+        """Return what makes a command of this client act for the lease."""
+        return state_of(self, client).scope(fence)
+
     def _in(self, client: Client) -> Lease:
-        """Return the same lease for another client of its cluster."""
+        """Return the same lease for a running client of its cluster in a forked child."""
         lease = Lease(client, self._id)
-        lease._state.ttl_s, lease._state.label = self.ttl, self.label
+        state = lease._state
+        state.ttl_s, state.label = self.ttl, self.label
+        state.deadline = max(state.deadline, self._state.deadline)  # a fork has the same clock
         return lease
 
     def _deadline(self, timeout: Duration | None) -> Deadline:
@@ -195,17 +211,18 @@ _KEEPER = ClaimKind(
 
 
 class _Keeper(LeaseClaim):
-    """The claim behind `async with lease`. It renews the lease, and its release revokes it."""
+    """A claim on the lease itself, as behind `async with lease`. Its release revokes the lease."""
 
-    renews = True
-
-    def __init__(self, lease: LeaseState) -> None:
+    def __init__(self, lease: LeaseState, *, renews: bool) -> None:
         super().__init__(lease.resource, _KEEPER, LeaseRequest.new(lease, None))
-        self.token = lease.number
+        self.token, self.renews = lease.number, renews
         self.client.requests.add(self)
         self.apply(Input.GRANT)
-        lease.add(self)
-        lease.ask_in_background()
+        if lease.ending is not None:
+            self.on_lease_ended(lease.ending)
+        else:
+            lease.add(self)
+            lease.ask_in_background()
 
     @property
     def title(self) -> str:
@@ -320,10 +337,7 @@ def state_of(lease: Lease, client: Client) -> LeaseState:
     """Return a client's state for what was passed as `lease=`."""
     given: object = lease
     if not isinstance(given, Lease):
-        raise UsageError(
-            f"lease= takes a Lease, not {type(given).__name__}: create one with cluster.lease(), "
-            "or pass its ID to cluster.find_lease()"
-        )
+        raise not_a_lease(given)
     state = given._state  # noqa: SLF001 - of this module
     if state.client is not client:
         raise UsageError(
@@ -359,6 +373,20 @@ def acting_for(client: Client, lease: Lease, options: WriteOptions) -> WriteOpti
     """Return write options that make a command act for a lease, with the caller's fence."""
     scope: Any = state_of(lease, client).scope(options.get("fence"))
     return {**options, "fence": scope}
+
+
+async def wait_until_renewed(client: Client, lease: Lease) -> None:
+    """Wait until a lease that lapsed here has been renewed. Raises LeaseLost when it ends.
+
+    In the cluster it outlasts the client's deadline by the drift margin. Without this wait, a
+    candidate whose lease is about to expire would be elected again for that moment.
+    """
+    state, margin = state_of(lease, client), client.config.drift_margin
+    while True:
+        await state.ask(Directory.inspect_lease, left=NO_DEADLINE)
+        if state.remaining() > (1 - margin) * (margin + 0.1) * state.ttl_s:
+            return
+        await client.sleep(min(state.ttl_s / 10, RETRY_MAX_S))
 
 
 def cannot_be_sent(lease: object) -> UsageError:

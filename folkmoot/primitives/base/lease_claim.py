@@ -13,9 +13,9 @@ means to it: the session only carries its commands and events.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 
@@ -39,6 +39,8 @@ from folkmoot.core.types import Duration, check_text, seconds
 from folkmoot.primitives.base.acquire import Acquisition
 from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
 from folkmoot.primitives.base.lease_state import REVOKED, LeaseState
+
+R = TypeVar("R")
 
 _REQUEST_BITS = 61
 """A lease's request numbers have the next bit set, so they are far above those of sessions."""
@@ -78,6 +80,7 @@ class LeaseClaim(Claim):
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, request: LeaseRequest, part: int = 1
     ) -> None:
+        kind = attrs.evolve(kind, outlives_its_client=False, withdraws_on_close=False)
         super().__init__(resource, kind, part=part)
         self.request, self.key = request, request.number
         self.lease = self._lifetime = request.lease
@@ -143,7 +146,7 @@ class LeaseClaim(Claim):
     # Called by the request table
 
     def undo(self) -> None:
-        """Release a grant that was revoked. `obtain_for_lease` withdraws its own requests."""
+        """Release a grant that was revoked. `across_sessions` withdraws its own requests."""
         if self.ending is not None:
             self._send_release(UNUSED)
 
@@ -308,48 +311,71 @@ async def obtain_for_lease(
     grace_s: float = GRACE_S,
 ) -> LeaseClaim:
     """Request a claim with `send(claim, timeout_ms)` and wait for it, through lost sessions."""
-    lease, left = request.lease, Deadline(timeout)
-    resource.client.check_alone(f"acquiring with lease {lease.number}")
+
+    async def attempt(wait_s: float | None, sent: list[LeaseClaim]) -> LeaseClaim:
+        claim = LeaseClaim(resource, kind, request, part)
+
+        def ask(timeout_ms: int | None) -> Call[Any]:
+            call = send(claim, None if request.keeps_place else timeout_ms)
+            sent.append(claim)
+            return call
+
+        await Acquisition(claim, wait_s, 0.0 if request.keeps_place else grace_s).obtain(ask)
+        return claim
+
+    return await across_sessions(request.lease, kind, attempt, timeout)
+
+
+async def across_sessions(
+    lease: LeaseState,
+    kind: ClaimKind,
+    attempt: Callable[[float | None, list[LeaseClaim]], Awaitable[R]],
+    timeout: Duration | None,
+) -> R:
+    """Await `attempt(timeout_s, sent)` again after each lost session, or withdraw its claims.
+
+    The attempt appends each claim to `sent` when it has requested it.
+    """
+    left = Deadline(timeout)
+    lease.client.check_alone(f"acquiring with lease {lease.number}")
     if CHOICE.get():
         raise UsageError("wait_any() cannot wait on behalf of a lease: omit lease=")
-    kind = attrs.evolve(kind, outlives_its_client=False, withdraws_on_close=False)
     wait_s = None if timeout is None else seconds(timeout)
-    sent: LeaseClaim | None = None
+    sent: list[LeaseClaim] = []
     try:
         while True:
             await lease.ensure_live(Deadline(None if wait_s == 0 else wait_s))
-            claim = LeaseClaim(resource, kind, request, part)
-
-            def ask(timeout_ms: int | None, claim: LeaseClaim = claim) -> Call[Any]:
-                nonlocal sent
-                call = send(claim, None if request.keeps_place else timeout_ms)
-                sent = claim
-                return call
-
             try:
-                await Acquisition(claim, wait_s, 0.0 if request.keeps_place else grace_s).obtain(
-                    ask
-                )
+                return await attempt(wait_s, sent)
             except (kind.timeout, *_SESSION_LOST):
                 # Before the timeout, the session ended or another call withdrew the shared claim.
                 if (wait_s := left.seconds()) == 0:
                     raise
-            else:
-                return claim
-    except LeaseLost:
-        if sent is not None and sent.call is not None and isinstance(sent.call.error, LeaseLost):
-            lease.end(Ending(EXPIRED, sent.call.index))
-        _give_up(sent)
-        raise
-    except CommandError:  # refused, so there is nothing to withdraw
-        raise
+                sent = _possibly_applied(sent)
     except BaseException:
-        _give_up(sent)
+        for claim in sent:
+            if claim.call is not None and isinstance(claim.call.error, LeaseLost):
+                lease.end(Ending(EXPIRED, claim.call.index))
+        for claim in _possibly_applied(sent):
+            _give_up(claim)
         raise
 
 
-def _give_up(claim: LeaseClaim | None) -> None:
-    if claim is None or claim.request.keeps_place or claim.lease.ending is not None:
+def retract(claim: Claim) -> None:
+    """Drop a grant that never reached its caller, if other calls of a lease may share it."""
+    if isinstance(claim, LeaseClaim) and claim.request.is_repeatable and claim.state is State.HELD:
+        claim.apply(Input.GIVE_UP)
+        _give_up(claim)
+
+
+def _possibly_applied(sent: list[LeaseClaim]) -> list[LeaseClaim]:
+    """Return the latest claim on each resource that the cluster has not refused."""
+    kept = (one for one in sent if not (one.call and isinstance(one.call.error, CommandError)))
+    return list({one.resource: one for one in kept}.values())
+
+
+def _give_up(claim: LeaseClaim) -> None:
+    if claim.request.keeps_place or claim.lease.ending is not None:
         return
     if claim.ending is None or claim.ending.cause == EXPIRED:  # otherwise the cluster removed it
         claim.withdraw_attempt()

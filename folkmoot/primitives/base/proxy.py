@@ -9,7 +9,7 @@ import inspect
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, TypeVarTuple
 
-from folkmoot.core.client.resource import Operation
+from folkmoot.core.client.resource import Operation, Owner
 from folkmoot.core.diagnostics.usage_hints import unknown_option
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Consistency, Duration, seconds
@@ -58,10 +58,13 @@ class Proxy:
         operation: Operation[*Args, R],
         *args: *Args,
         fence: Fence | None = None,
+        lease: Owner | None = None,
         timeout: Duration | None = None,
         **unknown: object,
     ) -> Coroutine[Any, Any, R]:
         """Send a command at once; the answer comes to who awaits what this returns."""
+        if lease is not None and self._resource.machine is None:
+            unknown["lease"] = lease  # a built-in operation that can own something declares it
         if unknown:
             raise _unknown(self, unknown, WriteOptions.__annotations__)
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
@@ -69,7 +72,7 @@ class Proxy:
             self._client.unreported.check_write()
         if self._client.transactions:
             self._client.transactions.note_write(self._resource.target, operation)
-        return self._resource.send(operation, *args, fence=fence).wait(timeout_s)
+        return self._resource.send(operation, *args, fence=fence, lease=lease).wait(timeout_s)
 
     def _read(
         self,

@@ -1,7 +1,7 @@
 """An entry that exists while a block runs: the base of memberships and registrations.
 
 The session owns the entry, so it disappears when the client dies. If only the session is lost, the
-client recreates the entry in its next session.
+client recreates the entry in its next session. An entry of a lease is in `_leased_entry.py`.
 """
 
 from __future__ import annotations
@@ -19,6 +19,8 @@ from folkmoot.core.errors import (
     ClosedError,
     ConditionFailed,
     FolkmootError,
+    LeaseLost,
+    ResourceDeleted,
     SessionEnded,
     UsageError,
 )
@@ -27,6 +29,8 @@ from folkmoot.core.runtime import real_time
 from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.session.retry import retry_delay
 from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.lease import Lease, state_of
+from folkmoot.primitives.coordination._leased_entry import LeasedEntry, generated_name
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.maps._modify_turns import turn
 from folkmoot.primitives.values.encoding import Encoded, Values
@@ -50,7 +54,16 @@ class EphemeralEntry(Generic[V]):
         name: str,
         value: V,
         timeout: Duration | None = 0,
+        *,
+        lease: Lease | None = None,
+        key: object = "",
     ) -> None:
+        """`key` tells apart the entries of one lease whose names are generated."""
+        self._leased: LeasedEntry[V] | None = None
+        if lease is not None:
+            state = state_of(lease, resource.client)
+            name = name if _is_complete(name) else generated_name(name, state, key)
+            self._leased = LeasedEntry(resource, values, name, state)
         self.name = name
         """The name under which it is listed. A generated name is available after entering."""
         self._resource = resource
@@ -69,11 +82,39 @@ class EphemeralEntry(Generic[V]):
         """Whether other clients can see it, as far as this client knows.
 
         After session expiry it is false until the client has rejoined, which requires the name to
-        be free.
+        be free. With a lease, it is false once the lease may have expired.
         """
+        if self._leased is not None:
+            return self._leased.is_listed
         member = self._member
         session_id = member.listed_in if member is not None and member.is_open else 0
         return session_id != 0 and not self._resource.client.has_expired(session_id)
+
+    async def obtain(self) -> Self:
+        """Add the entry without a block. It stays until `leave()`, or until its owner ends.
+
+        With a lease, any process can repeat this, which replaces the value. An interrupted call
+        may have added the entry: repeat it, or call `leave()`.
+
+        Returns:
+            This object.
+        """
+        self._begin()
+        await self._join_when_free()
+        return self
+
+    async def leave(self, *, timeout: Duration | None = None) -> None:
+        """Remove the entry. Idempotent. With a lease, it need not be added through this object.
+
+        Args:
+            timeout: Seconds to wait for the response. The removal continues after a timeout.
+        """
+        left = Deadline(self._resource.client.default_timeout_s if timeout is None else timeout)
+        self._resource.client.check_alone(f"removing {self!r}")
+        if (call := self._start_leaving()) is not None:
+            gone = SessionEnded if self._leased is None else LeaseLost  # and the entry with it
+            with suppress(gone, ResourceDeleted):
+                await call.wait(left.seconds())
 
     async def update(self, value: V, *, timeout: Duration | None = None) -> None:
         """Change the published value. Watchers receive `Changed`.
@@ -88,6 +129,9 @@ class EphemeralEntry(Generic[V]):
         """One at a time, so that none builds on one that then turns out not to be applied."""
         left = Deadline(timeout)
         async with turn(self._resource, self.name, left):
+            if self._leased is not None:
+                await self._leased.update(change, left)
+                return
             member = self._member
             if member is None:
                 raise UsageError(
@@ -108,15 +152,29 @@ class EphemeralEntry(Generic[V]):
             member.listed_in = call.session_id
 
     async def __aenter__(self) -> Self:
-        if self._request:
+        self._begin()
+        try:
+            await self._join_when_free()
+        except BaseException:
+            self._start_leaving()
+            raise
+        if self._leased is not None:
+            self._leased.follower.start()
+        return self
+
+    def _begin(self) -> None:
+        if self._request and self._leased is None:
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
-        self._request, left = next(self._resource.client.numbers), Deadline(self._timeout)
+        self._request = next(self._resource.client.numbers)
+
+    async def _join_when_free(self) -> None:
+        left = Deadline(self._timeout)
         # A timeout of 0 does not wait for the name, but it does wait for the answer.
         answer_by = NO_DEADLINE if self._timeout is None or not seconds(self._timeout) else left
         while True:
             try:
                 await self._join(answer_by)
-                return self
+                return
             except ConditionFailed:
                 left_s = left.seconds()
                 if left_s == 0:
@@ -129,17 +187,25 @@ class EphemeralEntry(Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        if (call := self._start_leaving()) is not None:
+            with anyio.CancelScope(shield=True), suppress(FolkmootError):
+                await call.wait(LEAVE_S)
+
+    def _start_leaving(self) -> Call[Any] | None:
+        if self._leased is not None:
+            return self._leased.start_leaving()
         member, self._member = self._member, None
-        if member is not None:
-            self._resource.client.requests.cancel(member)
-            if member.leaving is not None:
-                with anyio.CancelScope(shield=True), suppress(FolkmootError):
-                    await member.leaving.wait(LEAVE_S)
+        if member is None:
+            return None
+        self._resource.client.requests.cancel(member)
+        return member.leaving
 
     async def _join(self, left: Deadline) -> None:
+        if self._leased is not None:
+            await self._leased.join(self._data, Deadline(left.seconds(at_least=LAST_ANSWER_S)))
+            return
         resource, requests = self._resource, self._resource.client.requests
-        is_named = self.name[-1:] not in ("", "/")  # otherwise the cluster generates a unique name
-        member = _Member(resource, self.name if is_named else self, self._args)
+        member = _Member(resource, self.name if _is_complete(self.name) else self, self._args)
         if member.key in requests.keys_of(resource):
             raise ConditionFailed(f"this client is {self.name!r} already: use another name")
         call = member.call = resource.send(GroupMachine.join, *self._args())
@@ -158,6 +224,11 @@ class EphemeralEntry(Generic[V]):
 
     def __repr__(self) -> str:
         return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"
+
+
+def _is_complete(name: str) -> bool:
+    """Whether a name is used as it is, rather than as the prefix of a generated one."""
+    return name[-1:] not in ("", "/")
 
 
 class _Member(Request):

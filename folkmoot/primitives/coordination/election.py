@@ -36,7 +36,7 @@ from folkmoot.core.errors import (
     NotHeld,
     UsageError,
 )
-from folkmoot.core.session.requests import Ending
+from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.acquire import held_by_client
 from folkmoot.primitives.base.claim import Claim
@@ -47,7 +47,7 @@ from folkmoot.primitives.base.guarded_grant import (
     call_with,
     check_function,
 )
-from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease import Lease, lease_request, wait_until_renewed
 from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
@@ -317,6 +317,7 @@ class Election(Proxy, Watchable, Generic[V]):
         *,
         value: V | None = None,
         priority: int = 0,
+        lease: Lease | None = None,
     ) -> R:
         """Call a function each time this candidate is elected, until the function returns.
 
@@ -328,22 +329,28 @@ class Election(Proxy, Watchable, Generic[V]):
             function: Called with the `Term`.
             value: A value that other clients can read, such as this candidate's address.
             priority: Higher priorities are elected first. A candidate never displaces the leader.
+            lease: Lead for this lease instead of the session.
 
         Returns:
             The function's return value.
+
+        Raises:
+            LeaseLost: The lease has ended.
         """
         check_function(function)
         retry = Retry(self._client, NO_DEADLINE)
         while True:
             term: Term[V] | None = None
             try:
-                async with self.lead(value=value, priority=priority) as term:
+                async with self.lead(value=value, priority=priority, lease=lease) as term:
                     retry.succeeded()
                     return await call_with(function, term)
             except FolkmootError as error:
                 if term is not None:
                     if not (term.is_over_by(error) and _is_of_the_loss(error.__cause__)):
                         raise
+                    if lease is not None and getattr(error, "cause", "") == EXPIRED:
+                        await wait_until_renewed(self._client, lease)
                 elif not isinstance(error, LeadershipLost):  # an evicted candidate rejoins at once
                     await retry.after(error)
 

@@ -18,6 +18,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
@@ -97,14 +98,17 @@ class Registry(Mapped[Instance], Watchable):
         metadata: dict[str, Any] | None = None,
         *,
         timeout: Duration | None = None,
+        lease: Lease | None = None,
     ) -> Registration:
-        """Register a service instance for the duration of an `async with` block.
+        """Register a service instance for an `async with` block, or with `obtain()`.
 
         Args:
             service: The service name.
             address: The address at which clients reach the instance.
             metadata: Additional data, such as a version or zone.
             timeout: Seconds that entering waits for the response. `None` means no limit.
+            lease: Register for this lease instead of the session. The same lease, service and
+                address identify the same instance in any process.
 
         Returns:
             An async context manager that yields the registration.
@@ -114,7 +118,9 @@ class Registry(Mapped[Instance], Watchable):
         """
         instance = Instance(address, metadata or {})
         values = self._map._values  # noqa: SLF001 - of the same kit
-        return Registration(self._resource, values, _prefix(service), instance, timeout)
+        return Registration(
+            self._resource, values, _prefix(service), instance, timeout, lease=lease, key=address
+        )
 
     async def instances(
         self, service: str, *, unhealthy: bool = False, **options: Unpack[ReadOptions]

@@ -15,6 +15,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
@@ -57,6 +58,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Add a value to a key. An existing pair keeps its TTL and owner.
@@ -67,6 +69,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             ttl: Seconds until the pair expires. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new pair when this client's session ends.
+            lease: Remove the new pair when this lease ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -75,7 +78,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         pair = self._pair(key, value)
         return (
             await self._map.create(
-                pair, value, ttl=ttl, expires_at=expires_at, owned=owned, **options
+                pair, value, ttl=ttl, expires_at=expires_at, owned=owned, lease=lease, **options
             )
             is not None
         )

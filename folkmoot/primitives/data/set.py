@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_machine import KEEP
@@ -46,6 +47,7 @@ class Set(Mapped[bytes], Watchable):
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Add an element. An existing element keeps its TTL and owner.
@@ -55,13 +57,14 @@ class Set(Mapped[bytes], Watchable):
             ttl: Seconds until the element expires. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             owned: Remove the new element when this client's session ends.
+            lease: Remove the new element when this lease ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             Whether the element is new.
         """
         found = await self._map.create(
-            element, b"", ttl=ttl, expires_at=expires_at, owned=owned, **options
+            element, b"", ttl=ttl, expires_at=expires_at, owned=owned, lease=lease, **options
         )
         return found is not None
 

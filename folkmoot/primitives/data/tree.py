@@ -16,6 +16,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
 from folkmoot.core.types import Consistency, integer
+from folkmoot.primitives.base.lease import Lease, acting_for
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.settings import requires_upgrade
 from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
@@ -55,6 +56,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         value: V,
         *,
         owned: bool = False,
+        lease: Lease | None = None,
         parents: bool = False,
         **options: Unpack[WriteOptions],
     ) -> bool:
@@ -67,6 +69,7 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             path: An absolute path such as `"/a/b"`, without a trailing slash.
             value: The node's value.
             owned: Remove the node when this client's session ends. It cannot have children.
+            lease: Remove the node when this lease ends. It cannot have children.
             parents: Create missing ancestors with the value `None`, or with `value` if the tree's
                 type does not allow `None`.
             **options: Write options: `fence` and `timeout`.
@@ -75,10 +78,12 @@ class Tree(Mapped[V], Watchable, Generic[V]):
             Whether the node was created.
 
         Raises:
-            ConditionFailed: The parent is missing, or is owned by a session.
+            ConditionFailed: The parent is missing, or is owned by a session or lease.
         """
         path = _checked(path)
         data = self._map._values.encode(path, value)  # noqa: SLF001 - of the same kit
+        if lease is not None:
+            owned, options = True, acting_for(self._client, lease, options)
         owner = MINE if owned else NOBODY
         if parents:
             revision = await self._grow_with_parents(path, data, owner, options)

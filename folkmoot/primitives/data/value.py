@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map import MODIFY_ATTEMPTS, Deletion
@@ -63,6 +64,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
         expires_at: Timestamp | None = None,
         if_version: int | None = None,
         owned: bool = False,
+        lease: Lease | None = None,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Set the value.
@@ -73,6 +75,7 @@ class Value(Mapped[V], Watchable, Generic[V]):
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             if_version: Write only if this is the current version. 0 requires the value to be unset.
             owned: Delete the value when this client's session ends.
+            lease: Delete the value when this lease ends.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -83,7 +86,14 @@ class Value(Mapped[V], Watchable, Generic[V]):
                 the value.
         """
         return await self._map.set(
-            "", value, ttl=ttl, expires_at=expires_at, if_version=if_version, owned=owned, **options
+            "",
+            value,
+            ttl=ttl,
+            expires_at=expires_at,
+            if_version=if_version,
+            owned=owned,
+            lease=lease,
+            **options,
         )
 
     async def get_and_set(

@@ -34,6 +34,8 @@ from folkmoot.primitives.base.acquire import (
 )
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.guarded_grant import Grant
+from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease_claim import LeaseClaim, across_sessions
 from folkmoot.primitives.base.options import time_to_live
 from folkmoot.primitives.base.timeouts import share_earlier
 from folkmoot.primitives.locking.lock_machine import LockMachine
@@ -72,10 +74,13 @@ class Locks:
         timeout: Duration | None = None,
         ttl: Duration | None = None,
         label: str = "",
+        lease: Lease | None = None,
     ) -> None:
         if not 1 <= len(locks) <= TOGETHER_MAX:
             raise UsageError(f"locks(): give the names of 1 to {TOGETHER_MAX} locks")
         self._locks = locks
+        self._client = next(iter(locks.values()))._client  # noqa: SLF001 - of the same kit
+        self._request = lease_request(self._client, lease, is_exclusive=True, ttl=ttl)
         self._timeout = timeout
         self._ttl_ms, self._label = time_to_live(ttl), label
         self._stack: AsyncExitStack | None = None
@@ -90,7 +95,7 @@ class Locks:
             LockTimeout: The timeout expired. None of the locks is held.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
-        client = next(iter(self._locks.values()))._client  # noqa: SLF001 - of the same kit
+        client = self._client
         await client.stay()
         left = Deadline(self._timeout)
         while True:
@@ -106,10 +111,25 @@ class Locks:
                 raise
 
     async def _obtain(self, timeout_s: float | None) -> Grants[Grant]:
+        locks, request = self._locks.values(), self._request
+        if request is None:
+            return await self._claim([one._new_claim() for one in locks], timeout_s)  # noqa: SLF001
+        kind = next(iter(locks))._words  # noqa: SLF001 - of the same kit
+
+        async def attempt(wait_s: float | None, sent: list[LeaseClaim]) -> Grants[Grant]:
+            claims = [LeaseClaim(one._resource, kind, request) for one in locks]  # noqa: SLF001
+            try:
+                return await self._claim(claims, wait_s)
+            finally:
+                sent.extend(claim for claim in claims if claim.call is not None)
+
+        return await across_sessions(request.lease, kind, attempt, timeout_s)
+
+    async def _claim(self, claims: Sequence[Claim], timeout_s: float | None) -> Grants[Grant]:
         waits: dict[str, Acquisition] = {}
         try:
-            for name, lock in self._locks.items():
-                wait = Acquisition(lock._new_claim(), timeout_s)  # noqa: SLF001 - of the same kit
+            for name, claim in zip(self._locks, claims, strict=True):
+                wait = Acquisition(claim, timeout_s)
                 wait.begin()
                 waits[name] = wait
             share_earlier([wait.claim.timed for wait in waits.values() if wait.claim.timed])
@@ -170,7 +190,8 @@ async def _hold(waits: Sequence[Acquisition], label: str, ttl_ms: int) -> None:
     with CommandCollector(client) as acquire:
         for wait in waits:
             args = wait.claim.key, wait.timeout_ms, *((0, label) if label else ())
-            wait.sent(wait.claim.resource.send(LockMachine.acquire.__name__, *args))
+            resource, scope = wait.claim.resource, wait.claim.opening_scope
+            wait.sent(resource.send(LockMachine.acquire.__name__, *args, fence=scope))
     try:
         refused = await acquire.refused(waits[0].limit_s or NO_TIMEOUT)
     except UNANSWERED as error:

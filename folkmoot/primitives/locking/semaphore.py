@@ -12,13 +12,15 @@ from __future__ import annotations
 
 from typing import Any, Unpack
 
+from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
-from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives.base.lease import Lease, lease_request
+from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
@@ -170,8 +172,11 @@ class Semaphore(Entered, Shared):
         except SemaphoreTimeout as error:
             raise WouldBlock(f"{permits} permits of {self.name!r} are not free") from error
 
-    async def drain(self) -> Grant:
+    async def drain(self, *, lease: Lease | None = None) -> Grant:
         """Acquire all available permits.
+
+        Args:
+            lease: Acquire for this lease instead of the session.
 
         Returns:
             A grant whose `part` is the number of permits acquired.
@@ -179,11 +184,13 @@ class Semaphore(Entered, Shared):
         Raises:
             WouldBlock: No permit is available.
         """
-        resource, claim = self._resource, self._new_claim()
+        resource, request = self._resource, lease_request(self._client, lease, is_exclusive=False)
+
+        def send(claim: Claim, _: int | None) -> Call[tuple[int, int]]:
+            return resource.send(SemaphoreMachine.drain, claim.key, fence=claim.opening_scope)
+
         try:
-            await Acquisition(claim, 0).obtain(
-                lambda _: resource.send(SemaphoreMachine.drain, claim.key)
-            )
+            claim = await obtain_claim(resource, self._words, request, send, 0)
         except SemaphoreTimeout as error:
             raise WouldBlock(f"no permits of {self.name!r} are free") from error
         claim.part = claim.answer[1]
