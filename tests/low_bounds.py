@@ -48,6 +48,7 @@ PORTIONS: Bounds = {
         "ENDED_MAX": (10,),
         "UNTOLD_MAX": FEW,
     },
+    "core.state.resource_directory": {"LEASE_OPENED_MIN": (0, 1, 2)},
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
@@ -62,6 +63,7 @@ PORTIONS: Bounds = {
 """Beyond these the work is done in several parts, or in another way. No call fails for that."""
 
 LIMITS: Bounds = {
+    "core.state.leases": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
     "core.state.resource_directory": {"OPENED_MAX": (3, 8)},
     "core.state.transactions": {"EVENTS_MAX": (3, 8)},
     "primitives.base.grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},

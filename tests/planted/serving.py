@@ -17,7 +17,7 @@ from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
 from folkmoot.core.server import server
-from folkmoot.core.state import commands
+from folkmoot.core.state import fencing
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -85,7 +85,7 @@ def lock_granted_to_whoever_asks(
 
 
 @plants(
-    commands, "check_fence", test="test_bug_i1_a_fenced_publish_is_refused_once_the_grant_has_ended"
+    fencing, "check_fence", test="test_bug_i1_a_fenced_publish_is_refused_once_the_grant_has_ended"
 )
 def fences_not_checked(*_: Any) -> None:
     return None

@@ -18,19 +18,21 @@ import attrs
 from folkmoot.core.errors import (
     CommandError,
     FolkmootError,
+    LeaseLost,
     LimitExceeded,
     Overloaded,
     PermissionDenied,
     SessionEnded,
 )
 from folkmoot.core.session.events import Event
-from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import Consistency
 from tests.sim.across import AcrossWork
 from tests.sim.every_primitive import PrimitiveWork
 from tests.sim.fragile import FragileWork
+from tests.sim.leases import LeaseWork
 from tests.tables import TABLES
 
 if TYPE_CHECKING:
@@ -45,7 +47,7 @@ OPEN_CALLS_MAX = 24
 class Call(Command):
     """A command of an application, and what it does with the answer."""
 
-    __slots__ = ("args", "begun_at", "client", "is_cancelled", "name", "then")
+    __slots__ = ("args", "begun_at", "client", "is_cancelled", "name", "scope", "then")
 
     def __init__(
         self,
@@ -54,9 +56,10 @@ class Call(Command):
         name: str,
         args: tuple[Any, ...],
         then: Callable[[Call], None] | None = None,
-        fence: tuple[int, int] | None = None,
+        fence: Scope | None = None,
     ) -> None:
         super().__init__(target, name, args, fence)
+        self.scope = fence
         self.client = client
         self.name = name
         self.args = args
@@ -72,7 +75,7 @@ class Call(Command):
     @property
     def was_decided(self) -> bool:
         """Whether this is the answer of a machine, be it a refusal."""
-        return self.error is None or isinstance(self.error, CommandError)
+        return self.error is None or isinstance(self.error, CommandError | LeaseLost)
 
     def finished(self) -> None:
         """The answer is here."""
@@ -149,6 +152,7 @@ class Application:
         self._request = 0
         self._written = 0
         self._across = AcrossWork(self)
+        self._leases = LeaseWork(self)
 
     def start(self) -> None:
         """Begin to work."""
@@ -156,6 +160,7 @@ class Application:
         FragileWork(self).start()
         PrimitiveWork(self).start()
         self._across.start()
+        self._leases.start()
         self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)
 
     def repeat(self, rate: float, act: Callable[[], None]) -> None:
@@ -247,7 +252,8 @@ class Application:
             parts.insert(self.rng.randrange(3), refused)
         self._together(parts)
 
-    def _together(self, parts: list[tuple[Target, str, tuple[Any, ...]]]) -> list[Call]:
+    def _together(self, parts: list[tuple[Any, ...]]) -> list[Call]:
+        """Issue a transaction. Each part has the arguments of a `Call`."""
         core = self.client.core
         marker = core.targets.directory, "together", (len(parts),)
         calls = [Call(self.client, *one) for one in (marker, *parts)]
@@ -412,7 +418,7 @@ class Application:
         name: str,
         args: tuple[Any, ...],
         then: Callable[[Call], None] | None = None,
-        fence: tuple[int, int] | None = None,
+        fence: Scope | None = None,
     ) -> None:
         call = Call(self.client, target, name, args, then, fence)
         self.pending[call] = None
@@ -480,6 +486,7 @@ class Application:
         world.trace.add("event", self.client.name, event.index, event.kind)
         world.trace.count("events delivered")
         self._across.on_event(event)
+        self._leases.on_event(event)
         for claim in self.claims:
             if claim.target is not event.target:
                 continue
@@ -492,6 +499,7 @@ class Application:
     def on_session_lost(self) -> None:
         """Whatever was owned is lost."""
         self._across.on_session_lost()
+        self._leases.on_session_lost()
         for claim in self.claims:
             if claim.state == "held":
                 self.client.world.checks.given_up(self.client, claim.target)

@@ -63,6 +63,9 @@ class Member:
         """What the system says that its process may still take; None: nothing."""
         self.life = 0
         """How often it has been started."""
+        self.boots = 0
+        """How often its machine has lost power, in runs with leases."""
+        self.wall_offset_s = 1.7e9
         self.is_up = False
         self.is_paused, self._paused_at = False, 0.0
         self.after_pause: list[Callable[[], None]] = []
@@ -252,6 +255,9 @@ class Member:
         )
         self.replica.local.trace = self._on_trace
         self.replica.free_memory = lambda: self.free_memory
+        if self.world.options.lease_rate:
+            self.replica.router.boot_id = f"{self.name}.{self.boots}".encode().ljust(16)
+            self.raft.state.unix_ms = lambda: int(1000 * (self.clock.now() + self.wall_offset_s))
 
     def _begin_to_run(self) -> None:
         self.is_up, self.is_paused, self.strike, self._stop_by = True, False, "", None
@@ -319,6 +325,8 @@ class Member:
         count("sessions restored with events", sum(bool(one.events.count) for one in sessions))
         count("sessions restored with answers", sum(bool(one.results) for one in sessions))
         count("policies restored", self.multiplexer.sessions.policy.is_active)
+        if self.multiplexer.sessions.leases:
+            count("leases restored")
         count("deadlines restored", int(self.multiplexer.next_deadline() is not None))
 
     def crash(self, *, power_cut: bool) -> None:
@@ -334,9 +342,17 @@ class Member:
         self._die(tells=not power_cut)
         if power_cut:
             self.disk.files.crash(self.disk.rng)
+            self._reboot()
         else:
             self.disk.files.kill()
         self.world.crashed(self)
+
+    def _reboot(self) -> None:
+        """Continue with another boot ID, and a clock that seems to show a long downtime."""
+        if self.world.options.lease_rate:
+            self.boots += 1
+            later = self.clock.now() + self._rng.uniform(1.0, 1000.0)
+            self.clock = Clock(self.world.scheduler, self.clock.rate, later)
 
     def retire(self) -> None:
         """End for good."""

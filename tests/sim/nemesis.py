@@ -282,6 +282,14 @@ class Nemesis:
             self.world.trace.count("clock changes")
         somebody.wake()
 
+    def jump_wall_clock(self) -> None:
+        """Set a server's wall clock forward or back, by seconds or by a day."""
+        member = self._victim()
+        if member is not None:
+            member.wall_offset_s += self.rng.choice((-86_400, -3, 3, 86_400))
+            self.world.trace.count("wall clock jumps")
+            member.wake()
+
     # -- disks ---------------------------------------------------------------------------------
 
     def slow_disk(self) -> None:
@@ -434,6 +442,7 @@ def faults_of(options: Options) -> list[tuple[float, Callable[[Nemesis], None]]]
         (options.upgrade_rate, Nemesis.upgrade),
         (options.blackout_rate, Nemesis.blackout),
         (options.memory_rate, Nemesis.take_memory),
+        (options.wall_jump_rate, Nemesis.jump_wall_clock),
     ]
     return [(rate, act) for rate, act in rates if rate]
 

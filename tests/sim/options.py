@@ -31,10 +31,11 @@ CHANGES = (
     "releases",
     "low-bounds",
     "small-disks",
+    "leases",
 )
 """What alone is to change about the cluster: nothing; its members; the same, often; disks,
 addresses and clusters are mixed up, too; access rules and quotas; the release that servers run;
-nothing, and the bounds of the code are low; nothing, and the disks are small.
+nothing, and the bounds of the code are low; nothing, and the disks are small; leases own grants.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -181,6 +182,13 @@ class Options:
     across_rate: float = 0.0
     """What each client does across primitives: nested locks, transactions, one of several."""
 
+    lease_rate: float = 0.0
+    """What each client does with leases that own grants and keys. Then servers have wall clocks
+    and boot IDs, and a power cut makes a server's clock jump.
+    """
+    wall_jump_rate: float = 0.0
+    """A server's wall clock is set to another time."""
+
     policy_rate: float = 0.0
     """Changes of access rules and quotas. Then there are tenants, too: clients that they bind."""
     upgrade_rate: float = 0.0
@@ -292,6 +300,8 @@ class Options:
             return attrs.evolve(self, low_bounds=True)
         if changes == "small-disks":
             return self._with_small_disks()
+        if changes == "leases":
+            return self._with_leases()
         if changes == "policy":
             rate = random.Random(f"folkmoot policy {self.seed}").uniform(0.5, 4.0)
             return attrs.evolve(self, policy_rate=round(rate, 3))
@@ -321,6 +331,25 @@ class Options:
             block_bytes=rng.choice((8 << 10, 64 << 10)),
             clients=2,
             work_rate=min(self.work_rate, 6.0),
+        )
+
+    def _with_leases(self) -> Options:
+        """Some runs have one server, whose downtime counts. Others change members or rules."""
+        rng = random.Random(f"folkmoot leases {self.seed}")
+        options = attrs.evolve(
+            self,
+            lease_rate=rng.choice((3.0, 6.0, 10.0)),
+            wall_jump_rate=Maybe(rng).rate(0.5, 0.1, 0.6),
+            work_rate=min(self.work_rate, 6.0),
+            duration_s=min(self.duration_s, 15.0),
+        )
+        if rng.random() < 0.75:
+            return options.with_changes(rng.choice(("nothing", "nothing", "members", "policy")))
+        return attrs.evolve(
+            options,
+            nodes=1,
+            crash_rate=max(self.crash_rate, 0.3),
+            **dict.fromkeys(("partition_rate", "one_way_rate", "break_rate", "transfer_rate"), 0.0),
         )
 
     def over_streams(self) -> Options:

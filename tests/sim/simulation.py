@@ -30,10 +30,12 @@ from tests.core.storage.nonces import watched_nonces
 from tests.sim.checks import Checker, Checks, Violation
 from tests.sim.checks.catalogue import CAUSES, CHECKERS
 from tests.sim.checks.consensus import StateMachineSafety
+from tests.sim.checks.leases import LeasesLast
 from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.sessions import ExactlyOnce
 from tests.sim.client import SimClient
 from tests.sim.fragile import Fragile
+from tests.sim.leases import SharedLease
 from tests.sim.member import Member
 from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
@@ -115,6 +117,9 @@ class Simulation:
         self.ledger = self.checker(Ledger)
         self.safety = self.checker(StateMachineSafety)
         self.exactly_once = self.checker(ExactlyOnce)
+        self.lease_promises = self.checker(LeasesLast)
+        self.leases: list[SharedLease] = []
+        """Every lease that a client has created, oldest first."""
         self.is_healing = False
         self._script = script
         self.salts = self.random("salts")
@@ -184,6 +189,12 @@ class Simulation:
         spread = self.options.clock_spread
         rate = 1.0 + rng.uniform(-spread, spread)
         return rate if spread < 0.5 or rate < 1.0 else 1.0 + 2 * (rate - 1.0)
+
+    @property
+    def fastest_rate(self) -> float:
+        """The highest rate that `draw_rate` returns."""
+        spread = self.options.clock_spread
+        return 1.0 + (spread if spread < 0.5 else 2 * spread)
 
     # -- what happens to members and clients ---------------------------------------------------
 

@@ -169,13 +169,25 @@ SOMETIMES = (
     *(f"commands ok: {kind}" for kind in TABLES),
 )
 """What a long run must have seen at least once, each of it."""
+WITH_LEASES = (
+    "leases renewed",
+    "leases expired",
+    "leases expired by downtime",
+    "leases revoked",
+    "leases restored",
+    "lease grants",
+    "lease grants repeated",
+    "forged leases refused",
+    "wall clock jumps",
+)
+"""The same for runs with leases."""
 
 
 class Trace:
     """The trace of one run."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.counts: dict[str, int] = dict.fromkeys(SOMETIMES, 0)
+        self.counts: dict[str, int] = dict.fromkeys((*SOMETIMES, *WITH_LEASES), 0)
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
         self._chunk: list[tuple[Any, ...]] = []

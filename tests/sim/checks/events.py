@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.session.events import Event
 from folkmoot.transport.codec import unpack
 from tests.sim.checks import Checker, Step
@@ -43,6 +44,11 @@ class EventsOnceInOrder(Checker):
     The same where it breaks in the entry of the resync, which is taken back then.
     Also those of a resource whose resync waits for a batch with room.
     """
+    overheard: dict[int, set[int]] = attrs.field(factory=dict)
+    """Session -> positions of a lease's events about resources that the session has not opened.
+    Its client ignores them.
+    """
+    _opened: set[tuple[int, int]] = attrs.field(factory=set)
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
     """(session, resource) -> positions of its events."""
 
@@ -57,6 +63,8 @@ class EventsOnceInOrder(Checker):
                     has_ended = kind == "deleted" or (kind == "broken" and _lacks_a_resync(step))
                     if has_ended and self.world.options.small_limits:
                         self.droppable.setdefault(session, set()).update(positions)
+                    if self._is_overheard(session, resource_id):
+                        self.overheard.setdefault(session, set()).add(len(stream))
                     positions.append(len(stream))
                     stream.append((index, kind, payload))
                     if kind == "resync":
@@ -67,6 +75,11 @@ class EventsOnceInOrder(Checker):
             for resource_id in () if found is None else found.events.lost:
                 dropped = self._positions.get((session, resource_id), ())
                 self.droppable.setdefault(session, set()).update(dropped)
+        self._opened.update((one.session, one.resource) for one in step.done if not one.error)
+
+    def _is_overheard(self, session: int, resource_id: int) -> bool:
+        is_open = resource_id == DIRECTORY or (session, resource_id) in self._opened
+        return bool(self.world.options.lease_rate) and not is_open
 
     def event(self, client: SimClient, event: Event) -> None:
         session = client.session_id
@@ -87,7 +100,8 @@ class EventsOnceInOrder(Checker):
         while at < len(stream) and stream[at] != got:
             index, kind, _ = stream[at]
             may_be_gone = index < cut_index or at in self.droppable.get(session, ())
-            if not may_be_gone or kind in KEPT or kind == "resync":
+            is_owed = not may_be_gone or kind in KEPT or kind == "resync"
+            if is_owed and at not in self.overheard.get(session, ()):
                 break
             at += 1
         return at

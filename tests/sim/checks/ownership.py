@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from folkmoot.core.errors import LimitExceeded
+from folkmoot.core.protocol.lease_scope import acts_for_lease
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.journal import REVOKED, UNREAD
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -57,7 +58,8 @@ class OneHolder(Checker):
                 self.holdings.setdefault(done.resource, Holding())
             if done.resource in self.holdings:
                 changes += self._by_command(done)
-            if len(done.operation) == 4 and done.error != LimitExceeded.code:
+            is_fenced = len(done.operation) == 4 and not acts_for_lease(done.operation)
+            if is_fenced and done.error != LimitExceeded.code:
                 resource, token = done.operation[3]
                 changes.append((done.index, FENCES, resource, [token, int(not done.error)]))
         for one in step.applied.ended:
@@ -207,10 +209,12 @@ class NothingOwnedByTheDead(Checker):
             if one.reason == REVOKED or is_unread:
                 self.ended_early_at[one.session_id] = step.batch.log_time
         alive = step.multiplexer.sessions
-        if not (step.applied.ended or alive.leaving) and step.batch.last_index % 16:
+        has_ended = step.applied.ended or step.applied.leases_ended
+        if not (has_ended or alive.leaving) and step.batch.last_index % 16:
             return
         since = step.batch.log_time - 1000 * self.world.options.session_timeout_s
         spared = {one for one, time in self.ended_early_at.items() if time > since}
+        spared |= {one.id for one in alive.leaving.values() if one.is_lease}  # see LeasesEnd
         if self.world.options.low_bounds:
             self.leaving_for.update(alive.leaving.keys() - spared)
             spared |= {one for one in alive.leaving if self.leaving_for[one] <= LEAVING_MAX}

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from folkmoot.core.errors import RemoteProtocolError
+from folkmoot.core.errors import LEASE_LOST_CODE, LeaseLost, RemoteProtocolError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Kind
 from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.transport.codec import pack
@@ -79,7 +79,8 @@ class ExactlyOnce(Checker):
         index, value, code = known
         if call.by_name and not code:
             value = value[1]
-        got = (call.index, call.value, "" if error is None else error.code)
+        told = "" if error is None else error.code
+        got = (call.index, call.value, LEASE_LOST_CODE if isinstance(error, LeaseLost) else told)
         if pack([list(got)]) != pack([[index, value, code]]):
             self.fail(f"{call.name} of {key} was answered {got}, applied as {(index, value, code)}")
 

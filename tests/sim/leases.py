@@ -1,0 +1,227 @@
+"""Leases that all clients share and contend with: see `checks/leases.py`.
+
+Any client may use any lease, as if its ID had been sent to another process. Some are renewed for a
+long time, some are abandoned, and ended ones are still used for a while.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import attrs
+
+from folkmoot.core.protocol.lease_scope import LEASE_SECRET_BYTES, LeaseScope
+from folkmoot.core.session.events import Event
+from folkmoot.core.session.resources import Target
+from folkmoot.core.state.sessions import hash_secret
+from tests.sim.every_primitive import PREFIX
+from tests.tables import TABLES, drawn
+
+if TYPE_CHECKING:
+    from tests.sim.application import Application, Call
+
+KEYS = PREFIX + "keys of leases"
+"""A map in which each lease owns the key that is its number."""
+TTLS_MS = (100, 400, 1000, 2500, 2500, 6000)
+IN_USE_MAX = 5
+FORGED = b"not the secret!!"
+
+
+@attrs.define(eq=False)
+class SharedLease:
+    """A lease as its users know it. Times are true times."""
+
+    number: int
+    secret: bytes
+    revoked_at: float = float("inf")
+    """When a client first asked to end it at once."""
+
+    def scope(
+        self, attempt: int = 0, fence: tuple[int, int] | tuple[None, None] = (None, None)
+    ) -> LeaseScope:
+        return LeaseScope(*fence, self.number, self.secret, attempt)
+
+
+@attrs.define(eq=False)
+class Attempt:
+    """One call that asks for an exclusive grant on behalf of a lease."""
+
+    lease: SharedLease
+    target: Target
+    number: int
+    index: int = 0
+    """Of its answer."""
+    token: int = 0
+    withdrawn_at: float = float("inf")
+
+    @property
+    def request(self) -> int:
+        """The same for all attempts of a lease."""
+        return 1 << 61 | self.lease.number
+
+
+class LeaseWork:
+    """What one application does with leases."""
+
+    def __init__(self, application: Application) -> None:
+        self.application = application
+        self.client = application.client
+        self.world = world = self.client.world
+        self.rng = world.random(f"leases {self.client.name}.{self.client.life}")
+        self._kinds = world.random("primitives").sample([*TABLES], 5)
+        self._directory = self.client.core.targets.directory
+        self._targets: dict[str, Target] = {}
+        self._attempts: list[Attempt] = []
+        self._waiting: list[Attempt] = []
+        self._numbers = [0]
+
+    def start(self) -> None:
+        """Begin, if this run has leases."""
+        self.application.repeat(self.world.options.lease_rate, self._step)
+
+    def on_event(self, event: Event) -> None:
+        """End the waits that an event decides."""
+        for attempt in list(self._waiting):
+            is_mine = attempt.target is event.target and event.index >= attempt.index
+            is_decision = event.kind in ("grant", "timed_out")
+            if is_mine and is_decision and event.payload[0] == attempt.request:
+                self._waiting.remove(attempt)
+                if event.kind == "grant":
+                    self._granted(attempt, event.payload[1])
+
+    def on_session_lost(self) -> None:
+        """Forget the waits, whose events are lost. Grants stay with their leases."""
+        self._waiting.clear()
+
+    def _step(self) -> None:
+        rng, leases = self.rng, self.world.leases[-IN_USE_MAX:]
+        if not leases or rng.random() < 0.08:
+            self._open()
+            return
+        weights: dict[Callable[[SharedLease], None], float] = {
+            self._renew: 8,
+            self._inspect: 2,
+            self._acquire: 8,
+            self._give_up: 4,
+            self._write: 2,
+            self._use_any_primitive: 6,
+            self._try_as_session: 1,
+            self._forge: 0.5,
+            self._end: 0.7,
+        }
+        rng.choices(list(weights), list(weights.values()))[0](rng.choice(leases))
+
+    def _open(self) -> None:
+        secret = self.rng.randbytes(LEASE_SECRET_BYTES)
+
+        def opened(call: Call) -> None:
+            if call.error is None:
+                self.world.leases.append(SharedLease(call.value, secret))
+
+        args = hash_secret(secret), self.rng.choice(TTLS_MS), ""
+        self.application._call(self._directory, "open_lease", args, opened)
+
+    def _renew(self, lease: SharedLease) -> None:
+        ttl_ms = self.rng.choice(TTLS_MS) if self.rng.random() < 0.3 else None
+        self._send(self._directory, "renew_lease", (ttl_ms,), lease.scope())
+
+    def _inspect(self, lease: SharedLease) -> None:
+        self._send(self._directory, "inspect_lease", (), lease.scope(self.rng.randint(0, 1)))
+
+    def _forge(self, lease: SharedLease) -> None:
+        name, args = self.rng.choice((("close_lease", ()), ("renew_lease", (60_000,))))
+        self._send(self._directory, name, args, lease.scope()._replace(proof=FORGED))
+
+    def _end(self, lease: SharedLease) -> None:
+        how = self.rng.choice(("close_lease", "revoke_lease", "end_session"))
+        if how != "end_session":  # that one waits for the holder's deadline
+            lease.revoked_at = min(lease.revoked_at, self.world.scheduler.now)
+        if how == "close_lease":
+            self._send(self._directory, how, (), lease.scope())
+        else:
+            self._send(self._directory, how, (lease.number,), None)
+
+    def _acquire(self, lease: SharedLease) -> None:
+        attempt = Attempt(lease, self._exclusive(), 1 + self.rng.getrandbits(61))
+        self._attempts = [*self._attempts[-3:], attempt]
+        timeout_ms = self.rng.choice((None, None, 0, 300))
+        name, args = "acquire", (attempt.request, timeout_ms)
+        if attempt.target.type_name == "election":
+            name, args = "campaign", (attempt.request, b"", 0, timeout_ms)
+        then = partial(self._on_answer, attempt)
+        self.application._call(attempt.target, name, args, then, lease.scope(attempt.number))
+
+    def _on_answer(self, attempt: Attempt, call: Call) -> None:
+        if call.error is None and call.value != []:
+            attempt.index = call.index
+            if token := call.value if type(call.value) is int else call.value[1]:
+                self._granted(attempt, token)
+            elif call.args[-1] != 0:
+                self._waiting.append(attempt)
+
+    def _granted(self, attempt: Attempt, token: int) -> None:
+        attempt.token = token
+        self.world.lease_promises.lease_granted(attempt)
+
+    def _give_up(self, _: SharedLease) -> None:
+        if not self._attempts:
+            return
+        attempt = self._attempts.pop(self.rng.randrange(len(self._attempts)))
+        lease, target = attempt.lease, attempt.target
+        if attempt.token and self.rng.random() < 0.6:
+            self.world.lease_promises.releasing(attempt)
+            self._send(target, "release", (attempt.token,), lease.scope())
+        else:
+            attempt.withdrawn_at = self.world.scheduler.now
+            self._send(target, "withdraw", (attempt.request,), lease.scope(attempt.number))
+
+    def _try_as_session(self, _: SharedLease) -> None:
+        lock, request = self._target("lock of leases", "lock"), 1 + self.rng.getrandbits(20)
+        self._send(lock, "acquire", (request, 0), None)
+        self.application._call(lock, "withdraw", (request,), lambda _: None)
+
+    def _write(self, lease: SharedLease) -> None:
+        """Write the lease's key: alone, under a fence, or in a transaction."""
+        keys, kind = self._target(KEYS.removeprefix(PREFIX), "map"), self.rng.random()
+        args = str(lease.number), bytes(1 + self.world.options.padding), 0, -1, -1
+        held = [one for one in self._attempts if one.token and one.target.known]
+        if kind < 0.3:
+            other = self._target("counter of leases", "counter"), "add", (1,), None, lease.scope()
+            self.application._together([(keys, "set", args, None, lease.scope()), other])
+        elif kind < 0.6 and held:
+            self._send(keys, "set", args, lease.scope(0, (held[-1].target.id, held[-1].token)))
+        else:
+            self._send(keys, "set", args, lease.scope())
+
+    def _use_any_primitive(self, lease: SharedLease) -> None:
+        """Send any command for a lease, to the resources that `PrimitiveWork` uses for sessions."""
+        rng, kind = self.rng, self.rng.choice(self._kinds)
+        target = self._target(kind, kind, **TABLES[kind].configs[0])
+        name, args = drawn(TABLES[kind], rng, rng.choice(self._numbers))
+        scope = lease.scope(rng.randint(0, 2))
+        self.application._call(target, name, tuple(args), self._remember_numbers, scope)
+
+    def _remember_numbers(self, call: Call) -> None:
+        values = call.value if type(call.value) is list else [call.value]
+        self._numbers = [*self._numbers, *(one for one in values if type(one) is int)][-10:]
+
+    def _exclusive(self) -> Target:
+        return self.rng.choice(
+            (
+                self._target("lock of leases", "lock"),
+                self._target("slow lock of leases", "lock", lock_delay_ms=100),
+                self._target("election of leases", "election"),
+            )
+        )
+
+    def _target(self, name: str, kind: str, /, **config: object) -> Target:
+        if name not in self._targets:
+            self._targets[name] = self.client.core.targets.make(PREFIX + name, kind, 1, config)
+        return self._targets[name]
+
+    def _send(
+        self, target: Target, name: str, args: tuple[Any, ...], scope: LeaseScope | None
+    ) -> None:
+        self.application._call(target, name, args, fence=scope)
