@@ -44,13 +44,15 @@ class Digest:
 
 @attrs.define(eq=False)
 class Session:
-    """What the history says of a session."""
+    """What the history says of a session, or of a lease."""
 
     id: int = 0
     alive_at: float = 0
     """When it sent the last command that succeeded. It may have ended at any time since."""
     took_over_at: float = NEVER
     """The log index at which it first took over the grants of another session."""
+    is_lease: bool = False
+    """A lease can repeat a request, from any client, and is then told of the same grant again."""
 
 
 @attrs.define(eq=False)
@@ -71,6 +73,7 @@ class Call:
     """Its place in the log, according to the cluster."""
     is_read: bool = False
     session: Session = attrs.field(factory=Session)
+    """The session that sent it, or the lease that it acts for."""
     step: int = 0
     """Its place in a transaction, from 1; 0 outside of one."""
     is_on_draft: bool = False
@@ -89,6 +92,11 @@ class Call:
     def end_of_wait(self) -> Call | None:
         """The event that it waited for, or itself if it got its answer at once."""
         return self.event or (self if self.is_answered and self.output is not None else None)
+
+    @property
+    def granted_at(self) -> int:
+        """The log index at which its client was told of a grant."""
+        return (self.event or self).index
 
     def arg(self, position: int, default: Any = None) -> Any:
         """Return an argument that may have been left out."""

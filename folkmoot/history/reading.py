@@ -28,6 +28,8 @@ class _Cluster:
     resources: dict[tuple[str, str], Resource] = attrs.field(factory=dict)
     by_id: dict[int, Resource] = attrs.field(factory=dict)
     sessions: dict[int, Session] = attrs.field(factory=dict)
+    leases: dict[int, Session] = attrs.field(factory=dict)
+    """Unlike sessions, they may be older than the recording."""
     fenced: list[tuple[Call, int, int]] = attrs.field(factory=list)
     """Commands, each with the resource id and the token of its fence."""
 
@@ -89,6 +91,8 @@ class _Client:
     clock_offset: int
     unanswered: dict[int, tuple[Call, Resource]] = attrs.field(factory=dict)
     requests: dict[tuple[Resource, int], Call] = attrs.field(factory=dict)
+    lease_requests: dict[tuple[Resource, int], list[Call]] = attrs.field(factory=dict)
+    """A lease uses one request number for many calls."""
     transactions: dict[Resource, int] = attrs.field(factory=dict)
     """The last one that had a command for each resource."""
 
@@ -239,6 +243,9 @@ def _resource(client: _Client, line: Line) -> Resource:
 def _command(client: _Client, line: Line, call: Call) -> None:
     resource, session_id = _resource(client, line), int(line["session"])
     call.session = client.cluster.sessions.setdefault(session_id, Session(session_id))
+    if "lease" in line:
+        number = int(line["lease"])
+        call.session = client.cluster.leases.setdefault(number, Session(number, is_lease=True))
     client.unanswered[line["id"]] = call, resource
     call.step = int(line["id"] - line.get("transaction", line["id"]))
     if call.step:
@@ -248,7 +255,10 @@ def _command(client: _Client, line: Line, call: Call) -> None:
         resource_id, token = map(int, line["fence"])
         client.cluster.fenced.append((call, resource_id, token))
     if call.name in _REQUEST_AT and type(request := call.arg(_REQUEST_AT[call.name])) is int:
-        client.requests[resource, request] = call
+        if call.session.is_lease:
+            client.lease_requests.setdefault((resource, request), []).append(call)
+        else:
+            client.requests[resource, request] = call
 
 
 def _answer(client: _Client, line: Line, ended: int) -> None:
@@ -278,8 +288,20 @@ def _read(client: _Client, line: Line, call: Call, ended: int) -> None:
 
 def _event(client: _Client, line: Line, ended: int) -> None:
     request, *answer = _frozen(line["output"])
-    if call := client.requests.get((_resource(client, line), request)):
-        call.event = attrs.evolve(call, ended=ended, index=int(line["index"]), output=tuple(answer))
+    key, index = (_resource(client, line), request), int(line["index"])
+    if call := client.requests.get(key) or _waiting(client.lease_requests.get(key, []), index):
+        call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer))
+
+
+def _waiting(calls: list[Call], index: int) -> Call | None:
+    """Return the call of a lease that an event answers. None: it is for another client's call."""
+    for call in reversed(calls):
+        if call.is_answered and not call.error and call.index <= index:
+            match call.name, call.event, call.output:
+                case ("campaign", None, (_, 0)) | ("take", None, (0, *_)) | (_, None, 0):
+                    return call
+            break
+    return None
 
 
 def _cut(resource: Resource, end: float) -> None:

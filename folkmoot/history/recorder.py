@@ -21,6 +21,7 @@ import msgpack
 from folkmoot.core.client.resource import ReadCall
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.history.models import MODELS
@@ -163,7 +164,7 @@ class FileRecorder:
         if is_modelled and operation.target.config:
             fields["config"] = operation.target.config
         if fence:
-            fields["fence"] = fence[0]
+            fields |= _scope(fence[0])
         return fields
 
     def _is_modelled(self, target: Target) -> bool:
@@ -199,6 +200,16 @@ class FileRecorder:
         data, self._lines = "".join(self._lines).encode(), []
         if self._file.write(data) != len(data):
             raise OSError("the disk is full")
+
+
+def _scope(fields: list[Any]) -> dict[str, Any]:
+    """Return an operation's fence and the number of its lease, but never the lease's secret."""
+    if len(fields) != SCOPE_FIELDS:
+        return {"fence": fields}
+    scope = LeaseScope(*fields)
+    if scope.fence_resource is None:
+        return {"lease": scope.lease}
+    return {"lease": scope.lease, "fence": [scope.fence_resource, scope.fence_token]}
 
 
 def _clock_name() -> str:

@@ -32,7 +32,7 @@ class Failed(Exception):
 # locks and the like
 
 
-async def guarded(turn: Turn, name: str, grant: folkmoot.Grant, part: int = WHOLE) -> None:
+async def guarded(turn: Turn, name: str, grant: folkmoot.Grant, part: float = WHOLE) -> None:
     """Run a body under a grant that was entered."""
     with turn.world.holding(turn.user, name, grant, part):
         await turn.work()
@@ -200,6 +200,99 @@ async def audit_queue(turn: Turn) -> None:
     turn.demand(not lost or turn.plan.has("delete"), f"jobs were lost: {lost}")
     if not turn.plan.has(OUTAGES, ENDS, CANCELLATIONS):
         noted["once"] += [f"job {job}" for job in noted["done"]]
+
+
+# leases
+
+
+async def new_lease(turn: Turn, *ttls: float) -> folkmoot.Lease:
+    """Create a lease that owns a key. `await_leases` demands that both disappear."""
+    if turn.plan.low_limits or turn.plan.refused_part:  # renewals may be refused
+        turn.excused += LOSSES
+    lease = await turn.cluster.lease(turn.random.choice(ttls))
+    await turn.cluster.map("keys of leases").set(str(lease.number), 1, lease=lease)
+    return lease
+
+
+def acquisition(turn: Turn, way: int) -> tuple[str, Callable[..., Any], float]:
+    """Return a resource's name, a call that a lease can repeat, and the part that it takes."""
+    kind, suffix, method, options, part = (
+        ("lock", "a", "acquire", {}, WHOLE),
+        ("lock", "b", "acquire", {}, WHOLE),
+        ("election", "", "acquire", {}, WHOLE),
+        ("read_write_lock", "", "acquire_write", {}, WHOLE),
+        ("read_write_lock", "", "acquire_read", {"request_key": "k"}, 0.1),
+        ("semaphore", "", "acquire", {"request_key": "k"}, 1),
+    )[way]
+    turn.excused += LOSSES if "election" in turn.plan.steps else ()
+    proxy = turn.proxy(kind, suffix)
+    return proxy.name, partial(getattr(proxy, method), **options), part
+
+
+async def renewed_lease(turn: Turn) -> None:
+    """Acquire for a lease that is kept alive, sometimes beside an impatient call for the same."""
+    name, acquire, part = acquisition(turn, turn.random.randrange(6))
+
+    async def impatient() -> None:
+        with suppress(folkmoot.FolkmootError), anyio.move_on_after(turn.moment()):
+            await acquire(lease=lease, timeout=turn.random.choice((None, 0, turn.moment())))
+
+    lease = await new_lease(turn, 0.5, 1, 3)
+    async with lease:
+        other = asyncio.create_task(impatient() if turn.chance() else asyncio.sleep(0))
+        try:
+            async with await acquire(lease=lease, timeout=turn.timeout()) as grant:
+                await guarded(turn, name, grant, part)
+        finally:
+            other.cancel()
+
+
+async def lease_passed_on(turn: Turn) -> None:
+    """Continue with a grant that another task acquired; or acquire one, and pass it on or not."""
+    turn.excused += LOSSES
+    world, passed = turn.world, turn.world.noted["leases"]
+    if passed and turn.chance(0.8):
+        lease_id, way, token = passed.pop()
+        name, acquire, part = acquisition(turn, way)
+        lease = await turn.cluster.find_lease(lease_id)
+        async with lease, await acquire(lease=lease, timeout=turn.timeout()) as grant:
+            may_be_new = turn.plan.has("delete", "evict") or name == "election"
+            turn.demand(grant.token == token or may_be_new, f"{grant} continues token {token}")
+            await guarded(turn, name, grant, part)
+        return
+    way, lease = turn.random.randrange(6), await new_lease(turn, 0.1, 0.3, 1)
+    name, acquire, part = acquisition(turn, way)
+    grant = await acquire(lease=lease, timeout=turn.timeout(), keep_place=turn.chance())
+    if turn.chance(0.7):
+        passed.append((lease.id, way, grant.token))
+        return
+    while grant.held and not turn.plan.has("delete", "evict"):  # until its deadline
+        inside = [one for one in world.holders[name] if one.is_inside]
+        turn.demand(part + sum(one.part for one in inside) <= WHOLE, f"{grant} beside {inside}")
+        await asyncio.sleep(0.005)
+
+
+async def job_of_a_lease(turn: Turn) -> None:
+    proxy, job = turn.proxy("queue"), turn.world.number()
+    await proxy.put([job, b""])
+    turn.world.noted["put"].append(job)
+    async with await new_lease(turn, 0.5, 1) as lease:
+        timeout = turn.timeout(may_wait_for_ever=False)
+        first = await proxy.obtain(lease=lease, request_key="k", timeout=timeout)
+        turn.due = None
+        if turn.chance(0.8):  # otherwise the end of the lease returns the job
+            async with proxy.take(lease=lease, request_key="k", timeout=1) as task:
+                is_same = task.token == first.token or turn.plan.has("delete")
+                turn.demand(is_same, f"{task} repeats {first}")
+                await do_job(turn, task)
+
+
+async def await_leases(turn: Turn) -> None:
+    with anyio.move_on_after(CATCH_UP_S):
+        while await turn.cluster.leases() or await turn.cluster.map("keys of leases").size():  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+        return
+    turn.demand(False, f"leases or their keys are left: {await turn.cluster.leases()}")
 
 
 # waiting for others
@@ -570,6 +663,9 @@ USES = {
         Use(watch_briefly),
         Use(write_multi_map),
         Use(queue, audit=audit_queue),
+        Use(renewed_lease, tidy=await_leases),
+        Use(lease_passed_on, tidy=await_leases),
+        Use(job_of_a_lease, audit=audit_queue, tidy=await_leases),
         Use(barrier, audit=audit_barrier),
         Use(modify, audit=audit_modify),
         Use(write_map, partial(follow, "map", "items"), tidy=clear_map),

@@ -4,15 +4,20 @@ A grant happens between the claim and the answer or event that brought its token
 given back or taken away, or with its session. Grants of which no client has heard are left out:
 they only keep others waiting.
 
+A lease is told of a grant again when it repeats its request, so even the first answer in a history
+may come long after the grant.
+
 Pure: no I/O, no clock, no randomness.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import NamedTuple
 
-from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource
+from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource, Session
 from folkmoot.history.models.part import Part, becomes, session_end
 
 EVERYTHING = 1 << 31
@@ -40,6 +45,13 @@ def _grant(held: Held, token: int, share: int, may_be_inherited: bool) -> Iterat
         yield Held(held.size, max(token, held.last_token), shares)
 
 
+def _found(held: Held, token: int, share: int, is_size_fixed: bool) -> Iterator[Held]:
+    """A shared grant is reported that may be older than others, and than the present size."""
+    unlimited = held if is_size_fixed else held._replace(size=EVERYTHING)
+    for after in _grant(unlimited, token, share, may_be_inherited=True):
+        yield after._replace(size=held.size)
+
+
 def _keep(held: Held, token: int, most: int) -> Iterator[Held]:
     """A holder keeps at most so much: with 0 its grant ends."""
     shares = dict(held.shares)
@@ -63,6 +75,12 @@ def _resize(held: Held, size: int) -> Iterator[Held]:
 
 def _may_vacate(held: Held) -> Iterator[Held]:
     yield from (held, held._replace(shares=()))
+
+
+def _may_withdraw(held: Held, tokens: frozenset[int]) -> Iterator[Held]:
+    """A lease's grant stays if another call has requested it too."""
+    yield held._replace(shares=tuple(one for one in held.shares if one[0] not in tokens))
+    yield held
 
 
 def _token(claim: Call) -> int:
@@ -94,17 +112,11 @@ def holders(resource: Resource) -> Iterator[Part]:
     """No more is held than there is, tokens rise, and only a holder's fenced writes succeed."""
     size = _size(resource)
     part = Part("", [Held(size)], str)
-    claims: dict[int, Call] = {}
-    for call in resource.effective("acquire", "drain", "campaign", "fire"):
-        if token := _token(call):
-            is_repeated = token in claims
-            claims[token], share = call, _share(resource.type_name, call)
-            is_heir = token >= call.session.took_over_at and not is_repeated
-            part.add(call.event or call, _grant, token, share, is_heir, rank=token)
+    claims = _add_grants(part, resource)
     _add_ends(part, resource, claims)
     _add_sightings(part, resource, claims)
     for call in resource.effective("keep", "downgrade"):
-        if call.args[0] in claims:
+        if _is_known(call, claims):
             part.add(call, _keep, call.args[0], call.arg(1, 1))
     for call in resource.effective("resize"):
         part.add(call, _resize, call.args[0])
@@ -116,14 +128,50 @@ def holders(resource: Resource) -> Iterator[Part]:
     yield part
 
 
+def _add_grants(part: Part, resource: Resource) -> dict[int, Call]:
+    """Return the call that each token was granted to; of a lease's calls, the first."""
+    claims: dict[int, Call] = {}
+    is_shared = resource.type_name in ("semaphore", "read_write_lock")
+    is_size_fixed = not resource.effective("resize", "folkmoot_configure")
+    calls = resource.effective("acquire", "drain", "campaign", "fire")
+    for call in sorted(calls, key=attrgetter("granted_at")):
+        if not (token := _token(call)):
+            continue
+        first, is_lease = claims.get(token), call.session.is_lease
+        if is_lease and first is not None and first.session is call.session:
+            part.add(call.event or call, _holds, token, rank=token + 1)
+            continue
+        claims[token], share = call, _share(resource.type_name, call)
+        if is_lease and is_shared and first is None and call.event is None:
+            part.add(call, _found, token, share, is_size_fixed, rank=token)
+        else:
+            is_heir = token >= call.session.took_over_at and first is None
+            part.add(call.event or call, _grant, token, share, is_heir, rank=token)
+    return claims
+
+
+def _is_known(call: Call, claims: dict[int, Call]) -> bool:
+    """Tell whether the model has the grant whose token is a call's first argument by then."""
+    claim = claims.get(call.args[0])
+    if claim is None or not (claim.session.is_lease and call.is_answered):
+        return claim is not None
+    return call.index >= claim.granted_at
+
+
 def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
-    by_request = {(claim.session, claim.args[0]): token for token, claim in claims.items()}
+    by_request: defaultdict[tuple[Session, int], list[int]] = defaultdict(list)
+    for token, claim in claims.items():
+        by_request[claim.session, claim.args[0]].append(token)
     unreleased = dict(claims)
     for call in resource.effective("release", "withdraw", "break_lock", "evict", "resign"):
         if call.output == 0:
             continue  # there was nothing to end
         if call.name == "withdraw":
-            token = by_request.get((call.session, call.args[0]))
+            tokens = by_request[call.session, call.args[0]]
+            if call.session.is_lease:
+                part.add(call, _may_withdraw, frozenset(tokens))
+                continue
+            token = tokens[-1] if tokens else 0
         elif call.name == "break_lock":
             token = call.output
         elif call.name == "release" or resource.type_name != "election":
@@ -142,10 +190,11 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
 
 def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
     for call in resource.effective(FENCED, "extend", "folkmoot_add_ttl", "proclaim", "begin"):
-        if call.args[0] in claims:
+        if _is_known(call, claims):
             part.add(call, _holds, call.args[0])
     # An heir is listed as the holder before one of its tasks has claimed the grant.
     certain = {token for token, claim in claims.items() if token < claim.session.took_over_at}
+    leased = {token for token, claim in claims.items() if claim.session.is_lease}
     for call in resource.effective("leader", "describe"):
         if resource.type_name == "election":
             leader = call.output if call.name == "leader" else call.output["leader"]
@@ -153,7 +202,8 @@ def _add_sightings(part: Part, resource: Resource, claims: dict[int, Call]) -> N
         elif len(rows := call.output["holders"]) < call.output["holding"]:
             continue
         tokens = frozenset(row[0] for row in rows)
-        part.add(call, _listed, tokens & certain, tokens)
+        unheard = {one for one in tokens & leased if call.index < claims[one].granted_at}
+        part.add(call, _listed, (tokens & certain) - unheard, tokens)
 
 
 def _fire(fired_ms: int, due_ms: int) -> Iterator[int]:

@@ -5,11 +5,13 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Any, NamedTuple
 
 from folkmoot.core.protocol.choice import NUMBER_BITS
-from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource
+from folkmoot.history.calls import DELETED, FENCED, UNKNOWN, Call, Resource, Session
 from folkmoot.history.models.part import Part, becomes, equals, field, fits, perhaps, session_end
 
 ABSENT, READY, DONE = "not put", "ready", "acknowledged"
@@ -35,6 +37,18 @@ def _delivery(take: Call) -> Delivery | None:
     return None
 
 
+def _deliveries(resource: Resource) -> tuple[list[Delivery], list[Delivery]]:
+    """Return the deliveries, and the answers that told a lease of one again."""
+    found: tuple[list[Delivery], list[Delivery]] = [], []
+    seen = set()
+    for call in sorted(resource.effective("take"), key=attrgetter("granted_at")):
+        if one := _delivery(call):
+            key = call.session, one.token, one.item
+            found[call.session.is_lease and key in seen].append(one)
+            seen.add(key)
+    return found
+
+
 def _move(state: object, before: object, after: object, is_right: bool = True) -> Iterator[object]:
     if state == before and is_right:
         yield after
@@ -43,7 +57,7 @@ def _move(state: object, before: object, after: object, is_right: bool = True) -
 def queue(resource: Resource) -> Iterator[Part]:
     """An item has one worker at a time, none once it is acknowledged, and is not passed over."""
     yield _order(resource)
-    deliveries = [one for call in resource.effective("take") if (one := _delivery(call))]
+    deliveries, repetitions = _deliveries(resource)
     puts = {call.output: call for call in resource.effective("put") if call.is_answered}
     possible = {call.args[0] for call in resource.effective("put") if not call.is_answered}
     items: dict[int, Part] = {}
@@ -57,15 +71,21 @@ def queue(resource: Resource) -> Iterator[Part]:
         item = items.setdefault(number, Part(f"item {number}", [READY], _describe))
         item.add(call, _move, READY, token, was_put, rank=token)
         item.add(session_end(call), _move, token, READY)
+    for call, token, number, _ in repetitions:
+        items[number].add(call, _move, token, token, rank=token + 1)
     by_token = {one.token: one for one in deliveries}
-    by_request = {(one.call.session, one.call.args[0]): one for one in deliveries}
+    by_request: defaultdict[tuple[Session, int], list[Delivery]] = defaultdict(list)
+    for delivery in deliveries:
+        by_request[delivery.call.session, delivery.call.args[0]].append(delivery)
     for call in resource.effective("ack", "nack", FENCED):
         if one := by_token.get(call.args[0]):
             after = {"ack": DONE, "nack": READY, FENCED: one.token}[call.name]
             items[one.item].add(call, _move, one.token, after)
     for call in resource.effective("withdraw"):
-        if call.output and (one := by_request.get((call.session, call.args[0]))):
-            items[one.item].add(call, _move, one.token, READY)
+        # A lease reuses its request, so it may have withdrawn any of these, or only a wait.
+        withdrawal = perhaps(call) if call.session.is_lease else call
+        for one in by_request[call.session, call.args[0]] if call.output else ():
+            items[one.item].add(withdrawal, _move, one.token, READY)
     yield from items.values()
 
 
@@ -107,7 +127,9 @@ def _order(resource: Resource) -> Part:
     for put in puts:
         part.add(put, _put, places[put.output])
     withdrawn = {
-        (call.session, call.args[0]) for call in resource.effective("withdraw") if call.is_answered
+        (call.session, call.args[0])
+        for call in resource.effective("withdraw")
+        if call.is_answered and not call.session.is_lease
     }
     for call in resource.effective("take"):
         request, one = call.args[0], _delivery(call)
@@ -118,6 +140,8 @@ def _order(resource: Resource) -> Part:
             still_waits = call.arg(1, True) and (call.session, request) not in withdrawn
             if still_waits or not call.is_answered:
                 part.add(perhaps(call), _deliver_first)
+        elif one.item in places and call.session.is_lease and not call.event:
+            part.add(call, _discard, places[one.item], rank=one.token)  # it may be a repetition
         elif one.item in places:
             part.add(one.call, _deliver, places[one.item], rank=one.token)
     for call in resource.effective("discard", "discard_dead"):
