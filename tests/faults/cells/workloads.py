@@ -21,6 +21,7 @@ from tests.faults.cells.notes import Notes
 WAIT_S = 3.0
 PERMITS = 3
 KEYS = "abc"
+LEASE_TTL_S, ABANDONED_TTL_S = 2.0, 0.8
 
 
 class User:
@@ -44,6 +45,18 @@ class User:
 
     async def one_of(self, *calls: Callable[[], Awaitable[object]]) -> None:
         await self.random.choice(calls)()
+
+    async def rely_on(self, name: str, grant: folkmoot.Grant) -> None:
+        """Never release a grant, and note it as a body that lasts for as long as it is `held`."""
+        began = now = seen_at = time.monotonic()
+        if not grant.held:
+            return
+        while grant.held:
+            seen_at = now
+            await anyio.sleep(0.01)
+            now = time.monotonic()
+        fields = {"token": grant.token, "permits": PERMITS, "lost": True}
+        self.notes.add("body", of=name, began=began, at=seen_at, **fields)
 
     async def work(self, name: str, grant: folkmoot.Grant, permits: int = PERMITS) -> None:
         """Run a guarded body that uses `permits` of the resource's PERMITS, and note its times.
@@ -105,6 +118,20 @@ async def use_latch(user: User, latch: folkmoot.Latch) -> None:
     if not await latch.count_down(key=user.value()):
         await latch.reset(5)
     await latch.count()
+
+
+async def use_lease(user: User, lock: folkmoot.Lock) -> None:
+    """Take a lock for a lease, and find both again by its ID. Some leases are left to expire."""
+    cluster, is_abandoned = user.cluster, user.random.random() < 0.15
+    lease = await cluster.lease(ABANDONED_TTL_S if is_abandoned else LEASE_TTL_S)
+    if is_abandoned:
+        await user.rely_on(lock.name, await lock.acquire(lease=lease, timeout=WAIT_S))
+        return
+    async with await cluster.find_lease(lease.id) as found:
+        first = await lock.acquire(lease=lease, timeout=WAIT_S)
+        async with lock.hold(lease=found, timeout=WAIT_S) as grant:
+            assert grant.token == first.token, f"{grant} does not continue {first}"
+            await user.work(lock.name, grant)
 
 
 async def use_list(user: User, items: folkmoot.List[str]) -> None:
@@ -262,6 +289,7 @@ WORKLOADS = {
     "group": Workload(use_group, "members"),
     "id_generator": Workload(use_id_generator),
     "latch": Workload(use_latch, "count", {"count": 5}),
+    "lease": Workload(use_lease, primitive="lock"),
     "list": Workload(use_list, "all"),
     "lock": Workload(use_lock),
     "map": Workload(use_map, "items"),
