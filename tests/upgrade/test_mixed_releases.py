@@ -139,7 +139,7 @@ async def test_cluster_upgrades_one_server_at_a_time_under_load(release, old_env
                     await transfer(servers, leader)
                     await advance()
                     if release in BEFORE_0_4 and server is not servers.servers[-1]:
-                        with pytest.raises(folkmoot.BadCommand, match=r"newe(r release|st version)"):
+                        with pytest.raises(folkmoot.BadCommand, match=r"upgrade|newest version"):
                             await add_ttl(servers.servers[leader - 1])
                     else:
                         await add_ttl(servers.servers[leader - 1])
