@@ -23,8 +23,9 @@ SITE := $(VENV)/.site
 LOWEST := build/lowest
 PYTEST := pytest -q --dist worksteal
 QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
-# Tests of real processes often wait for timeouts: a third worker keeps two cores busy.
-LONG := -n 3 --suite long
+# Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
+# then gets less than a core, so it has longer before it counts as hung.
+LONG := -n 3 --timeout 120 --suite long
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 # Many container images set this. Each process that a test starts would compile the package anew.
@@ -43,7 +44,7 @@ demo: $(RUN) ## three local servers at work; the leader is killed and the cluste
 test: $(STAMP) ## run the quick suite: about 2.5 minutes on two cores
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
-test-long: $(STAMP) ## run all other tests: real processes, faults, simulated clusters
+test-long: $(STAMP) $(BIN)/uwsgi ## run all other tests: real processes, faults, simulated clusters
 	$(BIN)/$(PYTEST) $(LONG) $(ARGS)
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
@@ -147,8 +148,11 @@ $(STAMP): pyproject.toml | $(BIN)/python
 	@echo "Installing folkmoot and the tools for its development into $(VENV) ..."
 	@$(PIP) install -e '.[dev,fast]' || { \
 	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e '.[dev]'; }
-	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
 	@touch $(RUN) $@
+
+# Compiled from source, and needed only by the long suite.
+$(BIN)/uwsgi: | $(STAMP)
+	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
 
 $(LOWEST)/.stamp: pyproject.toml tests/lowest_versions.py | $(STAMP)
 	@echo "Installing the lowest supported versions into $(LOWEST) ..."
