@@ -110,6 +110,8 @@ async def test_nothing(folkmoot_simulation): ...
 
 def test_no_coroutine(folkmoot_simulation): ...
 
+def test_two_clusters(folkmoot_cluster, folkmoot_app_cluster): ...
+
 @pytest.mark.folkmoot(2)
 async def test_two(folkmoot_simulation): ...
 """
@@ -120,6 +122,7 @@ def test_a_simulated_test_that_would_test_nothing_fails(tmp_path: Path) -> None:
     assert "unexpected keyword argument 'seed'" in output, output
     assert "(seeds=0) would test nothing" in output
     assert "has to be `async def`" in output
+    assert "including folkmoot_cluster: use only one" in output
     assert "1 passed" in output
 
 
