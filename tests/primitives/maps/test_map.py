@@ -118,7 +118,7 @@ async def test_times_to_live() -> None:
             with pytest.raises(UsageError, match=r"ttl=.*above zero"):
                 await m.set("a", 1, ttl=nothing)
         for ttl in (-1, float("nan"), float("inf"), 1e15):
-            with pytest.raises(UsageError, match=r"ttl=.*at least 0, at most"):
+            with pytest.raises(UsageError, match=r"ttl=.*above zero \(at most"):
                 await m.set("a", 1, ttl=ttl)
         assert not await m.contains("a")
 
