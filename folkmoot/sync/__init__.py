@@ -21,6 +21,7 @@ from folkmoot.core.diagnostics.usage_hints import explained
 from folkmoot.core.state.machine import Machine
 from folkmoot.sync import generated
 from folkmoot.sync.callbacks import Callback
+from folkmoot.sync.campaign import Campaign
 from folkmoot.sync.generated import *  # noqa: F403 - all that stand for asynchronous ones
 from folkmoot.sync.generated import Cluster
 from folkmoot.sync.grant import Firing, Grant, Guarded, Locks, Task, Term
@@ -34,6 +35,7 @@ from folkmoot.sync.views import MapView, SetView, ValueView
 
 __all__ = [
     "Callback",
+    "Campaign",
     "Consumer",
     "Delivery",
     "Firing",
