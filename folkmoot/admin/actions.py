@@ -42,6 +42,12 @@ async def end_session(talk: Conversation, given: Parameters) -> str:
     return "The session has ended. What it held passes on when its timeout is over."
 
 
+async def revoke_lease(talk: Conversation, given: Parameters) -> str:
+    """End a lease by its number."""
+    await _do(talk, DIRECTORY, "revoke_lease", given.number("id"))
+    return "The lease was revoked."
+
+
 async def transfer_leader(talk: Conversation, given: Parameters) -> str:
     """Have a member lead the cluster, and wait until it does."""
     wanted = given.number("id")
@@ -58,7 +64,7 @@ async def transfer_leader(talk: Conversation, given: Parameters) -> str:
     )
 
 
-ACTIONS = break_lock, evict, elect, end_session, transfer_leader
+ACTIONS = break_lock, evict, elect, end_session, revoke_lease, transfer_leader
 """Each is at /do/NAME."""
 
 

@@ -47,6 +47,8 @@ PLAIN = (
     ),
     Plain("sessions", "sessions", "Open sessions in the cluster."),
     Plain("sessions_lost_total", "sessions_lost", "Sessions that expired while this server led."),
+    Plain("leases", "leases", "Live leases in the cluster."),
+    Plain("leases_expired_total", "leases_expired", "Leases that expired while this server led."),
     Plain(
         "resyncs_total",
         "resyncs",

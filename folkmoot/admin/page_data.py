@@ -40,6 +40,7 @@ from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge
 from folkmoot.views.problems import MEASURES, problems_of
+from folkmoot.views.redaction import without_secrets
 
 RESOURCES_MAX = 50
 SEARCHED_PAGES_MAX = 5
@@ -47,6 +48,7 @@ SEARCHED_PAGES_MAX = 5
 """In one listing."""
 PARTIES_MAX, PARTIES_IN_LISTING = 100, 2
 """Holders of one resource that are named; as many who wait."""
+LEASES_MAX = 50
 LOSSES_MAX = 5
 FACTS_MAX = 16
 MEMBER_TIMEOUT_S = 0.7
@@ -75,7 +77,7 @@ class Parameters:
         """Return a whole number. Raises UsageError."""
         text = self._given.get(name, default)
         if not (text.isdecimal() and len(text) < 19):
-            raise UsageError(f"{name} is {text[:40]!r}: a number is needed")
+            raise UsageError(f"{name} is {without_secrets(text)[:40]!r}: a number is needed")
         return int(text)
 
 
@@ -110,7 +112,7 @@ class Members:
                 self._answers = {**await _ask_others(talk.server, own), "": own}
                 self._remember([one["node_id"] for one in own["members"]], anyio.current_time())
         # These depend on the rights of who looks.
-        seen = {key: own[key] for key in ("sessions", "resources", "broken")}
+        seen = {key: own[key] for key in ("sessions", "leases", "resources", "broken")}
         if isinstance(kept := self._answers[""], Mapping):  # as it was told to who looked before
             self._answers[""] = {**kept, **{key: own[key] for key in _BY_RIGHTS}}
         answers = [
@@ -250,7 +252,20 @@ async def session(talk: Conversation, given: Parameters) -> object:
     return rows[0] if rows and rows[0]["session_id"] == wanted else None
 
 
-VIEWS = overview, resources, resource, sessions, session
+async def leases(talk: Conversation, given: Parameters) -> object:
+    """List leases by number: the viewer's own, or all for an administrator."""
+    found = await talk.read(DIRECTORY, "list_leases", given.number("after", "0"))
+    keys = "number", "label", "ttl_ms", "remaining_ms", "name", "identity"
+    rows = [dict(zip(keys, row, strict=True)) for row in found[:LEASES_MAX]]
+    return {"rows": rows, "next": rows[-1]["number"] if len(found) > LEASES_MAX else None}
+
+
+async def lease(talk: Conversation, given: Parameters) -> object:
+    """Describe one lease and what it owns; None if it has ended."""
+    return await talk.ask("lease", given.number("id"))
+
+
+VIEWS = overview, resources, resource, sessions, session, leases, lease
 """Each is at /page/NAME."""
 
 
@@ -279,9 +294,12 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _NO_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
     found |= {"facts": facts} | _parties(kind, answer, _log_time(talk.server), most)
+    table = talk.server.replica.multiplexer.sessions
     for party in *found["holders"], *found["waiters"]:
-        if left := talk.server.replica.multiplexer.sessions.leaving.get(party["session"]):
+        if left := table.leaving.get(party["session"]):
             party.update(client=left.client_name, has_ended=True)
+        if (owner := left or table.get(party["session"])) and owner.is_lease:
+            party["is_lease"] = True
     return found
 
 

@@ -12,6 +12,7 @@ from typing import Any, Self
 
 import attrs
 
+from folkmoot.core.diagnostics.lease_names import names_lease
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.protocol.client_frames import STOOD_STILL
 
@@ -23,6 +24,12 @@ _TAKEN = {
     "resigned": "it has resigned",
     "resized": "a resize left fewer permits than it requested",
     "deleted": "the resource was deleted",
+}
+_LEASE_ENDS = {
+    "closed": "its holder revoked the lease",
+    "ended by an operator": "an operator revoked the lease",
+    "rights revoked": "the lease ended because a permission that it was using was revoked",
+    "restored": "the cluster was restored from a backup, which ends all leases",
 }
 _LATELY = 0.7
 """Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
@@ -47,7 +54,7 @@ class Report:
 
 @attrs.frozen
 class LostSession:
-    """A session that has ended. Times are in seconds since the epoch."""
+    """A session or lease that has ended. Times are in seconds since the epoch."""
 
     id: int
     client: str
@@ -75,6 +82,9 @@ class LostSession:
         """Return a description of why the session ended."""
         own = next((report for report in self.reports if report.server == 0), None)
         silent_s = self.ended_at - self.last_seen
+        if names_lease(self.client, self.id):
+            expired = f"the lease expired {silent_s:.1f} s after it was created or last renewed"
+            return _LEASE_ENDS.get(self.why, f"{expired} (its TTL is {self.timeout:.10g} s)")
         # Who closes in order was heard of lately; who was given up closes it once he can.
         if self.why == "closed" and own is None and silent_s < self.timeout * _LATELY:
             return "it closed its session, which released all its grants"
@@ -220,9 +230,12 @@ def _happening(fields: list[Any], sessions: Mapping[int, LostSession]) -> Happen
     time, index, what, session, client, token, waited_ms, why, by = fields
     who = _short(client) or (f"session {session}" if session else "")
     text = _sentence(what, who, token, waited_ms / 1000, why, _short(by))
+    ended, is_lease = sessions.get(session), names_lease(client, session)
     if what in ("lost", "left"):
-        ended = sessions.get(session)
-        text += f": {ended.story()}" if ended else ": its session has ended"
+        owner = "the lease" if is_lease else "its session"
+        text += f": {ended.story()}" if ended else f": {owner} has ended"
+    elif what == "released" and is_lease and ended and ended.ended_at <= time / 1000:
+        text += f": {ended.story()}"
     return Happening(time / 1000, index, what, printable(text), session, client, token)
 
 

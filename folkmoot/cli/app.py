@@ -76,6 +76,10 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "registry": ("folkmoot.cli.jobs.work:registry", "List service instances."),
         "latch": ("folkmoot.cli.jobs.work:latch", "Read, change or wait for a countdown latch."),
         "elect": ("folkmoot.cli.jobs.lock_and_elect:elect", "Run a command as the elected leader."),
+        "lease": (
+            "folkmoot.cli.operate.lease:lease",
+            "Create, renew, revoke or list leases.",
+        ),
         "unlock": ("folkmoot.cli.contents.resources:unlock", "Force the release of a lock."),
     },
     "Administration": {

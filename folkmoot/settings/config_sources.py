@@ -39,7 +39,7 @@ ROOTS: tuple[tuple[str, type], ...] = (("", NodeConfig), ("client", ClientConfig
 [client]."""
 ENV_PREFIX = "FOLKMOOT_"
 ENV_OTHERS = frozenset(
-    {"URL", "TEST_URL", "CONFIG", "HISTORY"}
+    {"URL", "TEST_URL", "CONFIG", "HISTORY", "LEASE"}
     | {"TOKEN", "LOCK", "ELECTION", "SEMAPHORE", "QUEUE", "VALUE", "ATTEMPT", "DUE"}
 )
 """Variables of ours that are not settings: those that users set, and those that the command line

@@ -6,6 +6,8 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.diagnostics.lease_names import names_lease
+
 KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election", "schedule"})
 
 
@@ -23,7 +25,9 @@ class Party:
     label: str = ""
 
     def __str__(self) -> str:
-        """Name the client."""
+        """Name the client or lease."""
+        if names_lease(self.client, self.session):
+            return self.client
         return f"{self.client or 'a client'} (session {self.session})"
 
 

@@ -198,6 +198,7 @@ class ClusterView:
             "epoch": best.get("epoch"),
             "commit_index": best.get("commit_index"),
             "sessions": best.get("sessions"),
+            "leases": best.get("leases"),
             "resources": best.get("resources"),
             "members": [member.row() for member in self.members],
             "configuration": best.get("configuration"),

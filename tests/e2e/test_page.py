@@ -223,3 +223,16 @@ def test_each_sees_and_does_what_the_rules_allow(scene: Scene) -> None:
     scene.go("resource?name=x")
     scene.do(scene.part("Holders"), "Break lock", "was taken")
     assert holder.wait() == 79
+
+
+def test_a_lease_is_found_from_its_lock_and_revoked(scene: Scene) -> None:
+    lease_id = scene.run("lease create --ttl 600 --label deploy")
+    name = f"lease {lease_id.split('-')[1]} (deploy)"
+    scene.run(f"lock site --lease {lease_id}")
+    scene.go("resource?name=site")
+    scene.click(name)
+    expect(scene.page.get_by_role("row", name="site")).to_contain_text("holds 1")
+    scene.click("Leases")
+    scene.do(scene.page.get_by_role("row", name=name), "Revoke", "The lease was revoked")
+    scene.go("resource?name=site")
+    expect(scene.part("History")).to_contain_text("an operator revoked the lease")

@@ -99,8 +99,10 @@ class Options:
 
     def notice(self, text: str) -> None:
         """Tell something that is no result and no error, on standard error; with --json nothing."""
+        from folkmoot.views.redaction import without_secrets
+
         if not self.json:
-            sys.stderr.write(f"folkmoot: {typed(text)}\n")
+            sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
 
     def load(self, flags: Mapping[str, Given] | None = None) -> Loaded:
         """Read the file of --config (if any) and the environment, and put `flags` above them.

@@ -76,10 +76,13 @@ def let_go(stream: TextIO) -> None:
 
 
 def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
-    failure = failure._replace(hint=typed(failure.hint), message=typed(failure.message))
     from folkmoot.cli.common.output import to_json
     from folkmoot.core.diagnostics.printable import printable
+    from folkmoot.views.redaction import without_secrets
 
+    # Any error may quote an argument, and a lease ID may have been typed in the wrong place.
+    hint, message = (without_secrets(typed(text)) for text in (failure.hint, failure.message))
+    failure, traceback = failure._replace(hint=hint, message=message), without_secrets(traceback)
     if as_json:
         more = {"traceback": traceback} if traceback else {}
         print(to_json({"error": {**failure._asdict(), **more}}), file=sys.stderr)

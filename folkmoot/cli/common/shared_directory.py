@@ -17,7 +17,7 @@ from folkmoot.shared.layout import Layout
 
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
-    | {"import", "advance", "ids next"}
+    | {"import", "advance", "ids next", "create"}
 )
 """The commands, and the actions of commands like `counter`, that create a missing directory."""
 

@@ -10,6 +10,7 @@ import click
 
 from folkmoot.cli.common.argument_types import NAME
 from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.lease_id import lease_option
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, Options
 from folkmoot.views.units import duration
 
@@ -50,18 +51,21 @@ def ls(options: Options, prefix: str) -> int:
 
 
 @click.command(cls=DataCommand)
+@lease_option
 @click.argument("name", type=NAME)
 @click.pass_obj
-def unlock(options: Options, name: str) -> int:
+def unlock(options: Options, lease_id: str | None, name: str) -> int:
     """Force the release of the lock NAME, or remove the leader of the election NAME.
 
     Prints the revoked fencing tokens. The next waiter gets the lock immediately. The old holder
     may keep running until it is notified, so only fencing protects shared data. Exits with 1 if
     the lock is free.
+
+    With --lease, releases only what that lease holds, which needs no `admin` permission.
     """
     from folkmoot.cli.common.connect import with_cluster
 
-    async def use(cluster: Cluster) -> int:
+    async def force(cluster: Cluster) -> list[int]:
         tokens: list[int] = []
         info = await look_up(cluster, name, options.timeout)
         if info is not None and info.type_name == "election":
@@ -81,12 +85,43 @@ def unlock(options: Options, name: str) -> int:
             tokens = [] if token is None else [token]
         if not tokens:
             raise Absent(f"the lock {name!r} is free")
+        return tokens
+
+    async def use(cluster: Cluster) -> int:
+        if lease_id is None:
+            tokens = await force(cluster)
+        else:
+            tokens = await _release(cluster, options, lease_id, name)
         options.applied = "yes"
         for one in tokens:
             options.out.show({"name": name, "token": one}, str(one))
         return ExitCode.OK
 
     return with_cluster(options, use)
+
+
+async def _release(cluster: Cluster, options: Options, lease_id: str, name: str) -> list[int]:
+    """Release what a lease holds of one resource, and return the fencing tokens."""
+    from folkmoot.primitives.base.lease import state_of
+    from folkmoot.views.holders import KINDS, lock_of
+
+    lease = await cluster.find_lease(lease_id, timeout=options.timeout)
+    info = await look_up(cluster, name, options.timeout)
+    tokens: list[int] = []
+    if info is not None and info.type_name in KINDS:
+        resource = cluster.client.resource(name, info.type_name, info.type_version, info.config)
+        answer, _ = await resource.query("describe", timeout=options.timeout)
+        scope = state_of(lease, cluster.client).scope()
+        for holder in lock_of(name, info.type_name, answer).holders:
+            if holder.session == lease.number:
+                await resource.command(
+                    "release", holder.token, fence=scope, timeout=options.timeout
+                )
+                tokens.append(holder.token)
+                options.applied = "maybe"
+    if not tokens:
+        raise Absent(f"lease {lease.number} does not hold {name!r}")
+    return tokens
 
 
 @click.command(cls=DataCommand)

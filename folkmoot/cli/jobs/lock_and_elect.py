@@ -15,6 +15,7 @@ import click
 
 from folkmoot.cli.common.argument_types import NAME, SECONDS, Number
 from folkmoot.cli.common.options import URL_VARIABLE, GuardCommand, Options
+from folkmoot.cli.jobs.leased import REQUEST_KEY, LeasedJob, check_arguments, lease_options
 from folkmoot.core.errors import FolkmootError, LeadershipLost
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from folkmoot.cli.common.running import Signals
     from folkmoot.core.config import ClientConfig
     from folkmoot.primitives.base.guarded_grant import Grant, Guarded
+    from folkmoot.primitives.base.lease import Lease
 
 DRIFT_MARGIN = 0.1
 """Part of the session's timeout that is kept for clock drift and scheduling, besides the grace."""
@@ -32,6 +34,7 @@ CONNECT_S = 2.0
 
 _seconds = SECONDS
 command_argument = click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+optional_command = click.argument("command", nargs=-1, type=click.UNPROCESSED)
 session_option = click.option(
     "--session-timeout",
     type=_seconds,
@@ -71,8 +74,9 @@ timeout_option = click.option(
 @session_option
 @grace_option
 @stop_option
+@lease_options
 @click.argument("name", type=NAME)
-@command_argument
+@optional_command
 @click.pass_obj
 def lock(
     options: Options,
@@ -81,6 +85,8 @@ def lock(
     session_timeout: float,
     grace: float,
     stop_timeout: float,
+    lease_id: str | None,
+    renew: bool,
     name: str,
     command: tuple[str, ...],
 ) -> int:
@@ -94,6 +100,9 @@ def lock(
     The command gets the fencing token in FOLKMOOT_TOKEN and the lock name in FOLKMOOT_LOCK. It
     runs in a separate process group, receives forwarded signals, and is terminated if the lock
     is lost. SIGTERM stops the command and releases the lock.
+
+    With --lease, the lock stays with the lease until `folkmoot unlock NAME --lease ID` or the end
+    of the lease. Without a command, it acquires the lock and prints the fencing token.
 
     \b
     Other exit codes:
@@ -109,6 +118,18 @@ def lock(
         shared = cluster.read_write_lock(name)
         return shared.read(timeout=wait) if side == "read" else shared.write(timeout=wait)
 
+    def acquire(cluster: Cluster, lease: Lease) -> Awaitable[Grant]:
+        if side is None:
+            return cluster.lock(name).acquire(timeout=wait, lease=lease)
+        shared = cluster.read_write_lock(name)
+        if side == "read":
+            return shared.acquire_read(timeout=wait, lease=lease, request_key=REQUEST_KEY)
+        return shared.acquire_write(timeout=wait, lease=lease)
+
+    check_arguments(command, lease_id, renew=renew)
+    if lease_id is not None:
+        job = LeasedJob(options, lease_id, renew, command, grace, stop_timeout)
+        return job.run("FOLKMOOT_LOCK", name, acquire, _connect_s(wait))
     times = Times(session_timeout, grace, stop_timeout)
     guarded = _while_held(
         options,
@@ -131,8 +152,9 @@ def lock(
 @session_option
 @grace_option
 @stop_option
+@lease_options
 @click.argument("name", type=NAME)
-@command_argument
+@optional_command
 @click.pass_obj
 def semaphore(
     options: Options,
@@ -141,6 +163,8 @@ def semaphore(
     session_timeout: float,
     grace: float,
     stop_timeout: float,
+    lease_id: str | None,
+    renew: bool,
     name: str,
     command: tuple[str, ...],
 ) -> int:
@@ -150,9 +174,18 @@ def semaphore(
     folkmoot semaphore encoders -n 3 -- ./encode.sh film.mkv
 
     In this example, at most three commands run at once across all hosts. The command gets the
-    semaphore name in FOLKMOOT_SEMAPHORE. Signals and exit codes work as for `folkmoot lock`.
+    semaphore name in FOLKMOOT_SEMAPHORE. Signals, exit codes and --lease work as for
+    `folkmoot lock`.
     """
 
+    def acquire(cluster: Cluster, lease: Lease) -> Awaitable[Grant]:
+        shared = cluster.semaphore(name, permits=permits)
+        return shared.acquire(timeout=wait, lease=lease, request_key=REQUEST_KEY)
+
+    check_arguments(command, lease_id, renew=renew)
+    if lease_id is not None:
+        job = LeasedJob(options, lease_id, renew, command, grace, stop_timeout)
+        return job.run("FOLKMOOT_SEMAPHORE", name, acquire, _connect_s(wait))
     times = Times(session_timeout, grace, stop_timeout)
     guarded = _while_held(
         options,
@@ -172,8 +205,9 @@ def semaphore(
 @session_option
 @grace_option
 @stop_option
+@lease_options
 @click.argument("name", type=NAME)
-@command_argument
+@optional_command
 @click.pass_obj
 def elect(
     options: Options,
@@ -183,6 +217,8 @@ def elect(
     session_timeout: float,
     grace: float,
     stop_timeout: float,
+    lease_id: str | None,
+    renew: bool,
     name: str,
     command: tuple[str, ...],
 ) -> int:
@@ -194,8 +230,17 @@ def elect(
     If leadership is lost, the command is terminated, and restarted after re-election. When the
     command exits, Folkmoot resigns and returns its exit code. The command gets the fencing token
     in FOLKMOOT_TOKEN and the election name in FOLKMOOT_ELECTION.
+
+    --lease works as for `folkmoot lock`: the lease keeps the leadership. It implies --once.
     """
 
+    def acquire(cluster: Cluster, lease: Lease) -> Awaitable[Grant]:
+        return cluster.election(name).acquire(value=value, timeout=wait, lease=lease)
+
+    check_arguments(command, lease_id, renew=renew)
+    if lease_id is not None:
+        job = LeasedJob(options, lease_id, renew, command, grace, stop_timeout)
+        return job.run("FOLKMOOT_ELECTION", name, acquire, _connect_s(wait))
     times = Times(session_timeout, grace, stop_timeout)
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
@@ -245,6 +290,10 @@ def _while_held(
                 await retry.after(error)
 
     return guarded
+
+
+def _connect_s(wait_s: float | None) -> float | None:
+    return None if wait_s is None else max(wait_s, CONNECT_S)
 
 
 def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) -> ClientConfig:
@@ -320,8 +369,7 @@ def run_under(
                 in_front=in_front,
             )
 
-        within_s = None if wait_s is None else max(wait_s, CONNECT_S)
-        async with connected(options, config, within_s) as cluster:
+        async with connected(options, config, _connect_s(wait_s)) as cluster:
             return await guarded(cluster, run, signals)
 
     # The loop ends the command when the grant is lost: it must never wait.

@@ -14,8 +14,10 @@ from folkmoot.cli.common.argument_types import NAME, Days, Size
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, Options
 from folkmoot.core.errors import BadCommand, PermissionDenied, UsageError
+from folkmoot.core.protocol.lease_scope import NEEDS_UPGRADE
 from folkmoot.core.state.access.policy import (
     ACTIONS,
+    ALL_QUOTAS,
     ALLOWS,
     CLIENT,
     DENIES,
@@ -303,6 +305,7 @@ def try_out(options: Options, who: str, what: str, action: str) -> int:
 @click.option(
     "--rate", metavar="N", callback=_amount, help="Maximum operations per second on each server."
 )
+@click.option("--leases", metavar="N", callback=_amount, help="Maximum live leases.")
 @click.pass_obj
 def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     """Set or show quotas for each client that matches WHO.
@@ -314,15 +317,34 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     async def use(directory: _Directory) -> None:
         given = {what: most for what, most in amounts.items() if most is not None}
         if given:
-            await directory.do("set_quota", who, given)
+            await _set_quotas(options, directory, who, given)
             options.applied = "yes"
         limits = (await directory.policy()).quota_of(who)
         used = {} if who.endswith("*") else await directory.ask("usage", who)
-        rows = [{"what": one, "used": used.get(one), "quota": limits.get(one)} for one in QUOTAS]
+        rows = [
+            {"what": one, "used": used.get(one), "quota": limits.get(one)} for one in ALL_QUOTAS
+        ]
         columns = {"what": who, "used": "used", "quota": "quota"}
         options.out.table(rows, columns, right=["used", "quota"])
 
     return _run(options, use)
+
+
+async def _set_quotas(
+    options: Options, directory: _Directory, who: str, given: dict[str, int]
+) -> None:
+    """Set the quotas, in one command unless there are more than it takes."""
+    parts = [given]
+    if len(given) > len(QUOTAS):
+        parts = [{one: given[one] for one in QUOTAS}, {"leases": given["leases"]}]
+    for part in parts:
+        try:
+            await directory.do("set_quota", who, part)
+        except BadCommand as error:
+            if "no quota 'leases'" in str(error):
+                raise BadCommand(NEEDS_UPGRADE) from error
+            raise
+        options.applied = "maybe"
 
 
 @click.group(cls=CliGroup)

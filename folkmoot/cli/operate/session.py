@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,10 +11,13 @@ import click
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, Options
+from folkmoot.core.errors import BadCommand
+from folkmoot.views.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.output import Output
+    from folkmoot.views.members import MemberView
 
 _session_id = click.argument("session_id", metavar="ID", type=Whole(1, 2**63 - 1))
 
@@ -36,27 +40,22 @@ def show(options: Options, session_id: int) -> int:
     """Show a session's client, grants, waits and watches.
 
     Piped output has one name and value per line, then a line for each thing the session owns:
-    "owns", name, type, kind, count. Exits with 1 if the session does not exist.
+    "owns", name, type, kind, count. Exits with 1 if the session does not exist. ID can also be a
+    lease's number.
     """
     from folkmoot.cli.common import running
-    from folkmoot.cli.common.members import ask_member, find_leader
+    from folkmoot.cli.common.members import ask_member
 
     async def main(signals: running.Signals) -> int:
-        # Without a session of its own: a cluster in trouble may give none.
-        view = await find_leader(options)
-        member = view.leader or next((one for one in view.members if one.status), view.members[0])
-        if view.leader is None:
-            options.notice(
-                f"the leader is unavailable: showing what member {member.node_id} last knew"
-            )
+        member = await best_member(options)
         rows = await ask_member(
             member, "owners", session_id - 1, "", 1, timeout_s=options.timeout, or_any=True
         )
-        if not rows or rows[0]["session_id"] != session_id:  # it answers with the next one
+        is_found = rows and rows[0]["session_id"] == session_id  # it answers with the next one
+        found = rows[0] if is_found else await ask_lease(options, member, session_id)
+        if found is None:
             raise _absent(session_id)
-        _print(options.out, rows[0])
-        if rows[0]["is_cut"]:
-            options.notice("it may own more than is listed")
+        print_owner(options, found)
         return ExitCode.OK
 
     return running.run(main)
@@ -71,6 +70,9 @@ def end(options: Options, session_id: int) -> int:
     If its client is still running, it is notified and opens a new session. Locks are released
     only after the session timeout, so holders never overlap. Exits with 1 if the session does
     not exist.
+
+    Given a lease's number, it ends the lease, and its locks are released when its TTL would have
+    passed. `folkmoot lease revoke` releases them at once.
     """
     import attrs
 
@@ -82,13 +84,22 @@ def end(options: Options, session_id: int) -> int:
     async def use(cluster: Cluster) -> int:
         if session_id == cluster.client.session_id:  # there was none when it was typed
             raise _absent(session_id)
+        text = f"ended session {session_id}: its locks will be released after its timeout"
+        with suppress(BadCommand):  # the servers predate leases
+            leases, _ = await cluster.client.directory.query(
+                Directory.list_leases, session_id - 1, timeout=options.timeout
+            )
+            if leases and leases[0][0] == session_id:
+                text = (
+                    f"ended lease {session_id}: its locks will be released in "
+                    f"{duration(leases[0][3] / 1000)}, when it would have expired"
+                )
         has_ended = await cluster.client.directory.command(
             Directory.end_session, session_id, timeout=options.timeout
         )
         if not has_ended:
             raise _absent(session_id)
         options.applied = "yes"
-        text = f"ended session {session_id}: its locks will be released after its timeout"
         options.out.show({"ended": session_id}, text if options.out.is_terminal else "")
         return ExitCode.OK
 
@@ -98,6 +109,34 @@ def end(options: Options, session_id: int) -> int:
             return await use(cluster)
 
     return running.run(main)
+
+
+async def best_member(options: Options) -> MemberView:
+    """Return the leader, or else any member. Opens no session, which a cluster may not grant."""
+    from folkmoot.cli.common.members import find_leader
+
+    view = await find_leader(options)
+    member = view.leader or next((one for one in view.members if one.status), view.members[0])
+    if view.leader is None:
+        options.notice(f"the leader is unavailable: showing what member {member.node_id} last knew")
+    return member
+
+
+async def ask_lease(options: Options, member: MemberView, number: int) -> Mapping[str, Any] | None:
+    """Return what a member knows of a lease, or None."""
+    from folkmoot.cli.common.members import ask_member
+
+    found: Mapping[str, Any] | None = None
+    with suppress(BadCommand):  # the member predates leases
+        found = await ask_member(member, "lease", number, timeout_s=options.timeout, or_any=True)
+    return found
+
+
+def print_owner(options: Options, found: Mapping[str, Any]) -> None:
+    """Print a session or a lease, and what it owns."""
+    _print(options.out, found)
+    if found["is_cut"]:
+        options.notice("it may own more than is listed")
 
 
 def _absent(session_id: int) -> Absent:

@@ -236,6 +236,8 @@ def render(
     if best.get("epoch"):
         parts.append((f"epoch {best['epoch']}", ""))
     parts += [(f"{best[key]} {key}", "") for key in ("sessions", "resources") if best]
+    if best.get("leases"):
+        parts.append((f"{best['leases']} leases", ""))
     if best.get("broken"):
         parts.append((f"{best['broken']} of them broken: {typed('folkmoot ls')}", "bold red"))
     if any(one.status and one.status.get("differing") for one in view.members):

@@ -9,6 +9,7 @@ from folkmoot.cli.common.output import plain
 from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
+from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.storage.segment import Segment, read_records
 from folkmoot.transport.codec import unpack
 
@@ -152,4 +153,5 @@ def _operation(operation: list[Any], values: bool) -> object:
     if values:
         return [resource, name, args, *fence]
     target = resource if type(resource) is int else f"{resource[1]} {resource[0]!r}"
-    return f"{target} {name}/{len(args)}"
+    owner = f" for lease {LeaseScope(*fence[0]).lease}" if acts_for_lease(operation) else ""
+    return f"{target} {name}/{len(args)}{owner}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import math
 import shlex
 import sys
 from pathlib import Path
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from folkmoot.core.config import NodeConfig
+    from folkmoot.core.state.multiplexer import Multiplexer
 
 ASK_S = 2.0
 """Each other member has at least this long to accept a connection, and again to respond."""
@@ -29,7 +31,7 @@ creates a NEW single-member cluster from this member's data:
 
   - Writes that only the other members stored are lost, even if they were acknowledged.
   - Uncommitted writes in this member's log are kept, although they were never acknowledged.
-  - All sessions end: locks are released, and elected leaders lose their leadership.
+  - All sessions and leases end: locks are released, and elected leaders lose their leadership.
   - Old members stop if they restart and reach this one. Move their data aside and rejoin them.
     If they cannot reach it, a majority of them can resume the old cluster, and two clients could
     hold the same lock. Keep them stopped, or keep this member's address.
@@ -121,6 +123,7 @@ def recover(
     options.applied = "yes"
     held_s = max((one.timeout_ms / 1000 for one in restored.state.sessions), default=0.0)
     _tell(options, to or directory, kept, saved.left_out, held_s)
+    _warn_of_leases(options, restored.state)
     options.notice(f"start it: {_start_command(to or directory, address, config, machines)}")
     return ExitCode.OK
 
@@ -153,6 +156,20 @@ def _tell(
         options.notice(
             f"disconnected clients hold their locks for up to {held_s:g} s after the majority was "
             "lost: wait that long before you start the server"
+        )
+
+
+def _warn_of_leases(options: Options, state: Multiplexer) -> None:
+    """Say how long the holders of the old cluster's leases may still rely on their grants."""
+    table = state.sessions
+    # This member may have missed a renewal, so each lease counts for at least its TTL.
+    left_ms = [max(one.timeout_ms, table.leases.expiry(one) - state.time) for one in table.leases]
+    left_ms += [table.over_at(one) - state.time for one in table.leaving.values() if one.is_lease]
+    if (held_ms := max(left_ms, default=0)) > 0:
+        options.notice(
+            f"holders of leases may rely on their locks for up to {math.ceil(held_ms / 1000):,} s "
+            "after the majority was lost, or longer if this member missed a longer lease or "
+            "renewal: stop them, or wait that long before you start the server"
         )
 
 

@@ -184,6 +184,7 @@ def _show(options: Options, backup: Backup, description: Description, found: Sur
         "sessions": found.sessions,
         "saved_at": description.made_at,
         "saved_by": description.made_by,
+        "leases": found.leases,
     }
     rows: list[dict[str, Any]] = [
         {
@@ -248,7 +249,7 @@ def restore(
     FILE, member list and --bump, then start the servers.
 
     The cluster gets a new id once all members have started, and rejects members of the old
-    cluster. All sessions are ended, so all locks are free.
+    cluster. All sessions and leases are ended, so all locks are free.
 
     New tokens and versions exceed all old ones, provided that the old cluster wrote fewer than
     --bump entries after the backup. If a cluster restored from this backup has already served
@@ -273,13 +274,13 @@ def restore(
         )
     kinds = [load_machine(text) for text in machines]
     made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
-    data = made.as_data()
+    data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
     text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))
     if options.out.is_terminal:
         text = (
             f"{data['directory']}: node {data['node_id']} of a new cluster, "
             f"epoch {data['epoch']}, {data['resources']} resources; "
-            f"{data['sessions_ended']} sessions will have ended"
+            f"{data['sessions_ended']} sessions and {data['leases_ended']} leases will have ended"
         )
     options.applied = "yes"
     options.out.show(data, text)

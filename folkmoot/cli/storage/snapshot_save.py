@@ -90,6 +90,7 @@ class Saved:
             "resources": len(self.found.resources),
             "entries": sum(one.entries for one in self.found.resources.values()),
             "sessions": self.found.sessions,
+            "leases": self.found.leases,
             "key": self.public.id.hex() if self.public else None,
             "log_entries": self.log_entries,
             "left_out": list(self.left_out),

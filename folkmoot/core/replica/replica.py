@@ -597,13 +597,16 @@ class Replica:
             sessions.session_ended(ended)
         if applied.opened or applied.ended:
             self.timer.look()
-        if applied.ended or applied.resyncs or applied.flooded:
+        if applied.ended or applied.leases_ended or applied.resyncs or applied.flooded:
             self._count_losses(applied)
 
     def _count_losses(self, applied: Applied) -> None:
         """Only the leader counts, and not what it replays: else each restart raised an alarm."""
         if self.raft.is_leader_ready:
             self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
+            self.counts.leases_expired += sum(
+                one.reason == "expired" for one in applied.leases_ended
+            )
             self.counts.resyncs += applied.resyncs
             if applied.flooded:
                 self.local.trace(applied.flooded)

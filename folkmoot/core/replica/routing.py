@@ -51,6 +51,7 @@ class Counts:
     stalls: int = 0
     late_turns: int = 0
     sessions_lost: int = 0
+    leases_expired: int = 0
     resyncs: int = 0
     access_denied: int = 0
     """By access control. Not what is denied when applied: all servers do that, and replay it."""

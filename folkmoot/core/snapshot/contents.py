@@ -1,4 +1,4 @@
-"""A count of what is in a snapshot: resources, what each of them has, sessions.
+"""A count of what is in a snapshot: resources, what each of them has, sessions and leases.
 
 Pure: no I/O, no clock, no randomness. It reads all of a snapshot (so all of it is verified by its
 source) without making a state of it, so it needs no machines: the types may be unknown here.
@@ -15,6 +15,7 @@ import attrs
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
+from folkmoot.core.state.session_state import LEASE_RECORD
 from folkmoot.transport.codec import pack, unpack
 
 
@@ -39,6 +40,7 @@ class Survey:
     resources: dict[int, SurveyedResource] = attrs.field(factory=dict)
     """By id, in rising order."""
     sessions: int = 0
+    leases: int = 0
 
 
 def survey(source: SnapshotSource) -> Generator[int, None, Survey]:
@@ -50,6 +52,8 @@ def survey(source: SnapshotSource) -> Generator[int, None, Survey]:
     for kind, number, data in source.records():
         if kind == RecordKind.RESOURCE:
             found.resources[number] = _resource(number, data)
+        elif kind == RecordKind.SESSION and _is_lease(number, data):
+            found.leases += 1
         elif kind == RecordKind.SESSION:
             found.sessions += 1
         yield 0
@@ -63,6 +67,13 @@ def survey(source: SnapshotSource) -> Generator[int, None, Survey]:
         count += len(items.indexes)
         yield count
     return found
+
+
+def _is_lease(number: int, data: bytes) -> bool:
+    try:
+        return bool(unpack(data)[0] == LEASE_RECORD)
+    except (RemoteProtocolError, TypeError, LookupError) as error:
+        raise StorageCorrupt(f"the record of session {number} does not decode: {error}") from error
 
 
 def _resource(number: int, data: bytes) -> SurveyedResource:

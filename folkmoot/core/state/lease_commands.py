@@ -10,6 +10,7 @@ import hmac
 from itertools import islice
 from typing import Annotated
 
+from folkmoot.core.diagnostics.lease_names import lease_name
 from folkmoot.core.errors import (
     LEASE_LOST_CODE,
     BadCommand,
@@ -79,7 +80,7 @@ class LeaseCommands(PolicyCommands):
                 f"the cluster has {len(table)} leases, which is the limit: revoke some, or wait "
                 "until they expire"
             )
-        name = f"lease {context.index} ({label or creator.client_name})"
+        name = lease_name(context.index, label or creator.client_name)
         lease = Lease.new(context.index, secret_hash, ttl_ms, name, context.time)
         lease.label, lease.origin, lease.identity = label, creator.origin, context.identity
         table.extend(lease, context.time, ttl_ms)

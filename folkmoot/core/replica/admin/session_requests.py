@@ -13,6 +13,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
+from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.machine import for_anybody, needs, operates
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, hash_secret
@@ -61,6 +62,26 @@ class SessionRequests:
         found = list(islice(matching, limit))
         self._meter.work += len(state.sessions) // 100 + ASKED_MAX // 10
         return [_row(one, state.time) | _property(one, len(found)) for one in found]
+
+    @operates
+    def lease(self, now: float, number: int) -> dict[str, object] | None:
+        """The lease with this number and what it owns, until its grants have passed on."""
+        state = self._local.multiplexer
+        found = state.sessions.get(number) or state.sessions.leaving.get(number)
+        if not isinstance(found, Lease):
+            return None
+        self._meter.work += ASKED_MAX // 10
+        return {
+            "number": found.id,
+            "label": found.label,
+            "name": found.client_name,
+            "origin": found.origin,
+            "identity": found.identity,
+            "ttl_ms": found.timeout_ms,
+            "remaining_ms": max(state.sessions.leases.expiry(found) - state.time, 0),
+            "has_ended": found.ended,
+            **_property(found, 1),
+        }
 
     @needs("read")
     def explain(self, now: float, name: str) -> dict[str, object]:

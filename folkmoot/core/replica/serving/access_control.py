@@ -262,6 +262,7 @@ class AccessControl:
             return {**status, **UNNAMED} if self.must_catch_up(connection) else status
         return status | {
             "sessions": len(state.sessions.by_identity.get(identity, ())),
+            "leases": len(state.sessions.leases.by_identity.get(identity, ())),
             "resources": state.directory.quotas.created[identity],
             "storage": status["storage"] | {"directory": ""},
             "broken": 0,

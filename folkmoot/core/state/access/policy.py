@@ -58,6 +58,9 @@ LOCAL = "local"
 """The identity of the program in which a node is embedded. It has the files, so no rule binds it.
 """
 QUOTAS = ("sessions", "resources", "bytes", "watches", "rate")
+"""The quotas of every feature level. Error messages in old logs list exactly these."""
+ALL_QUOTAS = (*QUOTAS, "leases")
+"""The quotas from the level that introduced leases."""
 _CACHED_MAX = 4096
 """Identities whose rights are kept ready."""
 
@@ -133,7 +136,7 @@ class Policy:
     tokens: Mapping[bytes, Token] = attrs.field(factory=dict, repr=False)
     """By their hashes."""
     quotas: Mapping[str, Mapping[str, int]] = attrs.field(factory=dict)
-    """By pattern, and by what is limited: see QUOTAS."""
+    """By pattern, and by what is limited: see ALL_QUOTAS."""
     is_active: bool = attrs.field(init=False)
     """Whether operations have to be looked at at all."""
     _rights: dict[str, Rights] = attrs.field(init=False, factory=dict, repr=False)

@@ -18,7 +18,17 @@ from typing import Annotated, Any
 import attrs
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
-from folkmoot.core.state.access.policy import ACTIONS, CLIENT, QUOTAS, Policy, Rule, Token
+from folkmoot.core.protocol.lease_scope import LEASE_LEVEL
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.state.access.policy import (
+    ACTIONS,
+    ALL_QUOTAS,
+    CLIENT,
+    QUOTAS,
+    Policy,
+    Rule,
+    Token,
+)
 from folkmoot.core.state.context import EntryContext, ReadContext
 from folkmoot.core.state.journal import EVICTED, REVOKED
 from folkmoot.core.state.machine import Machine, command, frees, operates, query
@@ -94,7 +104,8 @@ class PolicyCommands(Machine):
     ) -> None:
         """Set limits for each identity that fits a pattern."""
         _check_pattern(who)
-        _check_known(list(amounts), QUOTAS, "quota")
+        has_leases = level_of(context.levels, PROGRAM) >= LEASE_LEVEL
+        _check_known(list(amounts), ALL_QUOTAS if has_leases else QUOTAS, "quota")
         if amounts.get("sessions") == 0 or amounts.get("rate") == 0:
             raise BadCommand("a quota of 0 sessions or operations: deny by a rule instead")
         policy = self._sessions.policy

@@ -4,6 +4,7 @@ Pure: no I/O, no clock, no randomness. Asked while entries are applied, so all s
 same. The rate of operations is each server's own matter (core/replica/serving/access_control.py).
 
     sessions     those that it has open, and those that have ended and still hold something
+    leases       those that it has created, until they end
     resources    those that it has created, while they exist
     watches      filters of all those sessions, and their waits for a counter's value
     bytes        what is stored in the resources that it has written to under a quota, and in
@@ -82,6 +83,7 @@ class Quotas:
             "resources": self.created[identity],
             "bytes": sum(map(stored_bytes, self._counted(identity))),
             "watches": sum(self._watches(identity)),
+            "leases": len(self._sessions.leases.by_identity.get(identity, ())),
         }
 
     def check(self, identity: str, what: str, used: int) -> None:

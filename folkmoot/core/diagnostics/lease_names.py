@@ -1,0 +1,16 @@
+"""The name that a lease has in place of a client's, as in lists of holders.
+
+Pure: no I/O, no clock, no randomness. The name is replicated state.
+"""
+
+from __future__ import annotations
+
+
+def lease_name(number: int, label: str) -> str:
+    """Return the name of a lease."""
+    return f"lease {number} ({label})"
+
+
+def names_lease(name: str, session: int) -> bool:
+    """Return whether the owner with this name and session ID is a lease. For display only."""
+    return name.startswith(lease_name(session, "")[:-1])

@@ -1,0 +1,71 @@
+"""Leases under access rules and quotas."""
+
+import pytest
+
+from folkmoot.api.explanation import explanation
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.levels import PROGRAM
+from folkmoot.transport.codec import pack
+from tests.core.state.access.test_access import ANN, DENIED, OVER, World, code
+from tests.core.state.test_leases import LOCK, open_lease, scope
+
+
+def upgraded(world, level=4):
+    world.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": {PROGRAM: level}})))
+    return world
+
+
+@pytest.fixture
+def world():
+    return upgraded(World(l="lock"))
+
+
+def test_the_quota_counts_live_leases_of_one_identity(world):
+    world.quota(leases=1)
+    ann = world.as_()
+    lease = open_lease(ann)
+    assert code(open_lease(ann)) == OVER
+    assert world.ask(0, "usage", ANN, who="client/root")["leases"] == 1
+    assert type(open_lease(world.as_("client/bob"))) is int
+    assert ann.do(0, "close_lease", fence=scope(lease)) is None
+    assert type(open_lease(ann)) is int
+    world.agree()
+
+
+def test_the_quota_needs_level_4_and_old_logs_keep_their_error():
+    world = upgraded(World(), 3)
+    known = "there are sessions, resources, bytes, watches, rate"
+    refused = world.root.do(0, "set_quota", ANN, {"leases": 1})
+    assert refused[1].endswith(f"there is no quota 'leases': {known}")
+    upgraded(world)
+    assert world.root.do(0, "set_quota", ANN, {"leases": 1}) is None
+    assert world.root.do(0, "set_quota", ANN, {"x": 1})[1].endswith(f"{known}, leases")
+    world.agree()
+
+
+def test_only_administrators_see_and_revoke_the_leases_of_others(world):
+    ann, bob = world.as_(), world.as_("client/bob")
+    own, other = open_lease(ann), open_lease(bob)
+    assert [row[0] for row in world.ask(0, "list_leases", 0)] == [own]
+    assert [row[0] for row in world.ask(0, "list_leases", 0, who="client/root")] == [own, other]
+    assert code(ann.do(0, "revoke_lease", other)) == DENIED
+    assert code(ann.do(0, "close_lease", fence=scope(other))) == DENIED
+    assert world.root.do(0, "revoke_lease", other) is True
+
+
+def test_a_lease_has_only_the_rights_of_its_identity(world):
+    bob = world.as_("client/bob")
+    assert code(bob.do(LOCK, "acquire", 1, None, fence=scope(open_lease(bob), 7))) == DENIED
+
+
+def test_a_withdrawn_right_ends_a_lease_whose_lock_passes_on_at_its_deadline(world):
+    ann = world.as_()
+    lease = open_lease(ann)
+    ann.do(LOCK, "acquire", 1, None, fence=scope(lease, 7))
+    world.rule("l", "lock", None)
+    assert world.ask(0, "list_leases", 0) == []
+    world.tick(9_000)
+    assert [one[1] for one in world.ask(LOCK, "describe", who="client/root")["holders"]] == [lease]
+    world.tick(1_000)
+    told = explanation("l", world.mux.explain("l")).happenings[-1]
+    assert told.text.endswith("the lease ended because a permission that it was using was revoked")
