@@ -34,6 +34,8 @@ _EXPECTED = {
     "last_event_id": "the `id` of an event",
 }
 """What the parameters that have a pattern accept."""
+_SECRET = frozenset({"id", "lease"})
+"""Parameters that take a lease's ID, which no message may repeat."""
 
 
 class Parameters:
@@ -77,6 +79,8 @@ class Parameters:
         except ValidationError as error:
             first = error.errors(include_url=False)[0]
             place = ".".join(map(str, first["loc"]))
+            if place in _SECRET:
+                raise invalid(f"{place} is malformed: pass the whole `id` of a lease") from None
             if expected := _EXPECTED.get(place):
                 raise invalid(f"{place} is {first['input']!r:.60}: expected {expected}") from None
             raise invalid(f"{place:.200}: {first['msg']:.400}") from None

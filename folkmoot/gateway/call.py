@@ -1,9 +1,9 @@
 """An admitted request, as handlers see it."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import anyio
 import attrs
@@ -11,10 +11,8 @@ import attrs
 import folkmoot
 from folkmoot.gateway.clients import Client
 from folkmoot.gateway.problems import Problem, draining
-from folkmoot.gateway.schemas import Applied, Granted
+from folkmoot.gateway.schemas import Applied
 from folkmoot.gateway.state import Gateway
-
-G = TypeVar("G", bound=folkmoot.Grant)
 
 
 @attrs.define
@@ -37,10 +35,10 @@ class Call:
 
     @contextmanager
     def interruptible(self, applied: Applied = "no") -> Iterator[None]:
-        """Cancel a block if the caller disconnects or the gateway drains."""
+        """Cancel a block if the caller disconnects or the gateway stops."""
         causes = (self.disconnected, self.gateway.draining)
         if any(cause.done() for cause in causes):
-            raise draining()
+            raise self.interruption()
 
         def cancel(_: Any) -> None:
             scope.cancel()
@@ -54,28 +52,8 @@ class Call:
                 for cause in causes:
                     cause.remove_done_callback(cancel)
         if scope.cancelled_caught:
-            raise draining(applied)
+            raise self.interruption(applied)
 
-    async def acquire(
-        self, request: Callable[..., Awaitable[G]], wait_s: float, ttl_s: float | None, refusal: str
-    ) -> tuple[G, Granted]:
-        """Wait for `request(timeout=wait_s)`, and lease the grant to the caller.
-
-        `refusal` describes the resource if the wait times out.
-        """
-        client = self.client
-        try:
-            # Reserving the place first means that `add` cannot refuse a grant that is held.
-            with client.grants.hold(), client.waiters.hold(wait_s > 0), self.interruptible():
-                grant = await request(timeout=wait_s)
-        except folkmoot.OperationTimeout:
-            if self.cluster.state is not folkmoot.ConnectionState.CONNECTED:
-                raise
-            detail = f"{refusal} (wait={wait_s:g}): retry, or pass a longer `wait`"
-            raise Problem(409, "not_granted", detail) from None
-        lease, validity = await self.gateway.leases.add(client, grant, ttl_s, self.received_at)
-        if self.disconnected.done():  # it will never learn the ID
-            await grant.put_back()
-            await self.gateway.leases.end(lease)
-        fence = ".".join(map(str, grant.fence))
-        return grant, {"id": lease.id, "token": grant.token, "fence": fence, **validity}
+    def interruption(self, applied: Applied = "no") -> Problem:
+        """Return the problem for a request that was interrupted."""
+        return draining(applied)

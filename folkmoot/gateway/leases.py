@@ -1,190 +1,199 @@
-"""Holds grants for HTTP callers, and keeps each validity that was promised to them.
+"""Acquires grants for HTTP callers. Each belongs to a lease, so the gateway keeps nothing.
 
-A validity never exceeds the session's confirmed remaining time, so it survives a crash. While the
-process lives, each grant has a task of its own that stays inside `async with grant` until the
-validity ends or the caller releases. The client releases nothing while that block runs, even if
-the cluster asks it to. The task belongs to no task group, so no other failure cancels it.
+The lease is the caller's, or else one that is created for the grant and ends with it. The gateway
+renews only the latter, and only while the request waits.
 """
 
 import asyncio
 import math
-import secrets
 import time
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, Generic, TypeVar
 
-import anyio
+import attrs
 
 import folkmoot
-from folkmoot.gateway.clients import Client
-from folkmoot.gateway.problems import draining, grant_lost
-from folkmoot.gateway.schemas import Validity
+from folkmoot.api import detached_grants
+from folkmoot.api.detached_grants import DetachedGrant
+from folkmoot.gateway.call import Call
+from folkmoot.gateway.problems import Problem, grant_lost, invalid
+from folkmoot.gateway.schemas import Granted, Leased, Validity
+
+S = TypeVar("S")
+G = TypeVar("G", bound=folkmoot.Grant)
 
 DEFAULT_TTL_S = 10.0
+_WAITING_TTL_MIN_S = 1.0
+"""The shortest renewal for a waiter. Less would flood the log, and a pause would cost its place."""
+_STALE_SHARE = 0.05
+"""An acquisition that takes more than this part of the TTL gets a fresh validity."""
 _CLOCK_DRIFT = 0.001
 """The tolerated difference between the rates of the caller's clock and ours."""
-_RELEASE_S = 2.0
-_UNKNOWN = "the grant has expired, was released, or belongs to another gateway or token"
 
 
-class Lease:
-    """A grant or registration, and the time until which it is promised."""
+@attrs.frozen
+class Options:
+    """The options that all acquisitions share."""
 
-    def __init__(self, client: Client, ttl_s: float) -> None:
-        self.id = secrets.token_urlsafe(24)
-        self.client = client
-        self.ttl_s = ttl_s
-        self.subject: Any = None
-        """The `Grant` or `Registration`, once entered."""
-        self.expires_at = 0.0
-        self.ended = asyncio.Event()
-        self.busy = asyncio.Lock()
+    wait_s: float
+    ttl_s: float | None
+    lease_id: str | None
+    keep_place: bool = False
+    request_key: str | None = None
+    is_exclusive: bool = attrs.field(default=True, kw_only=True)
+    """Whether a lease can hold only one such grant."""
 
-    def check(self) -> None:
-        """Raise unless it is held, as far as this process knows."""
-        if self.ended.is_set():
-            raise grant_lost(_UNKNOWN)
-        if isinstance(self.subject, folkmoot.Grant):
-            self.subject.check()
-        elif not self.subject.is_listed:
-            raise grant_lost("the instance is no longer registered")
+    def __attrs_post_init__(self) -> None:
+        if self.lease_id is None and (self.keep_place or self.request_key is not None):
+            name = "keep_place" if self.keep_place else "request_key"
+            raise invalid(f"`{name}` continues a request of a lease: pass `lease` as well")
+        if self.lease_id is not None and self.ttl_s is not None:
+            raise invalid("a grant ends with its `lease`: omit `ttl`, and renew the lease")
+        if self.keep_place and not self.is_repeatable:
+            raise invalid("`keep_place` needs a `request_key`, by which the next poll continues")
 
-    async def confirm(self) -> None:
-        """Ask the cluster whether a grant is held. This also extends the session."""
-        self.check()
-        if not isinstance(self.subject, folkmoot.Grant):
-            return  # a registration excludes no one, and has no fence
-        try:
-            async with self.client.cluster.transaction() as transaction:
-                transaction.require(self.subject)
-        except folkmoot.Fenced:
-            raise grant_lost("the grant was broken") from None
-        except folkmoot.OutcomeUnknown as error:
-            raise folkmoot.Unavailable("the cluster did not confirm the grant: retry") from error
-
-    @asynccontextmanager
-    async def release(self) -> AsyncIterator[None]:
-        """Run a block that releases the grant. If the cluster refuses, the promise stands."""
-        async with self.busy:
-            self.check()
-            yield
-            self.ended.set()
-
-    async def wait_ended(self) -> None:
-        """Wait until it is released, or its last validity has passed."""
-        while not self.ended.is_set() and (left_s := self.expires_at - time.monotonic()) > 0:
-            with anyio.move_on_after(left_s):
-                await self.ended.wait()
-        self.ended.set()
-        async with self.busy:
-            pass  # a release in flight goes first
+    @property
+    def is_repeatable(self) -> bool:
+        """Whether the caller can get the same grant by sending the request again."""
+        return self.lease_id is not None and (self.is_exclusive or self.request_key is not None)
 
 
-class Leases:
-    """All leases of one gateway."""
+@attrs.frozen
+class Acquisition(Generic[S]):
+    """One request for a grant or a registration."""
 
-    def __init__(self) -> None:
-        self._leases: dict[str, Lease] = {}
-        self._holders: dict[Lease, asyncio.Task[None]] = {}
-        self._is_draining = False
+    call: Call
+    options: Options
+    obtain: Callable[[folkmoot.Lease, float], Awaitable[S]]
+    """Acquires for a lease, waiting for at most so many seconds."""
+    detach: Callable[[S, folkmoot.Lease, float | None], DetachedGrant]
 
-    async def add(
-        self,
-        client: Client,
-        subject: AbstractAsyncContextManager[Any],
-        ttl_s: float | None,
-        received_at: float,
-    ) -> tuple[Lease, Validity]:
-        """Enter a grant or registration, and promise its first validity."""
-        lease = Lease(client, ttl_s or DEFAULT_TTL_S)
-        promised = asyncio.Future[Validity]()
-        client.grants.take()
-        self._leases[lease.id] = lease
-        self._holders[lease] = asyncio.create_task(
-            self._hold(lease, subject, received_at, promised)
-        )
-        return lease, await asyncio.shield(promised)
-
-    def find(self, client: Client, id: str) -> Lease:
-        """Return a caller's lease. One of another caller is treated as unknown."""
-        lease = self._leases.get(id)
-        if lease is None or lease.client is not client or lease.ended.is_set():
-            raise grant_lost(_UNKNOWN)
-        return lease
-
-    async def renew(self, lease: Lease, ttl_s: float | None, received_at: float) -> Validity:
-        """Promise another validity. Earlier ones stand, even if they end later."""
-        self.check_open()
-        async with lease.busy:  # a release in flight may yet be refused
-            await lease.confirm()
-            return self._promise(lease, ttl_s or lease.ttl_s, received_at)
-
-    async def end(self, lease: Lease) -> None:
-        """Leave the lease's block now, at its caller's request."""
-        lease.ended.set()
-        if holder := self._holders.get(lease):
-            await asyncio.wait([holder])
-
-    def stop_promising(self) -> float:
-        """Refuse new grants and renewals. Return the seconds until the last validity ends."""
-        self._is_draining = True
-        now = time.monotonic()
-        return max([now, *(lease.expires_at for lease in self._holders)]) - now
-
-    async def drain(self) -> None:
-        """Wait until the sessions can be closed without breaking a promise."""
-        left_s = self.stop_promising()
-        if self._holders:
-            await asyncio.wait(self._holders.values(), timeout=left_s + _RELEASE_S)
-
-    def check_open(self) -> None:
-        """Raise if the gateway is draining."""
-        if self._is_draining:
-            raise draining()
-
-    def _promise(self, lease: Lease, ttl_s: float, received_at: float) -> Validity:
-        self.check_open()
-        now = time.monotonic()
-        valid_s = min(ttl_s, lease.client.cluster.session_remaining())
-        lease.check()
-        lease.expires_at = max(lease.expires_at, now + valid_s * (1 + _CLOCK_DRIFT))
-        waited_s = (now - received_at) * (1 - _CLOCK_DRIFT)
-        return {"valid_for": _round_down(valid_s), "waited": _round_down(waited_s)}
-
-    async def _hold(
-        self,
-        lease: Lease,
-        subject: AbstractAsyncContextManager[Any],
-        received_at: float,
-        promised: asyncio.Future[Validity],
-    ) -> None:
-        try:
-            async with subject as lease.subject:
-                with anyio.CancelScope(shield=True):
-                    try:
-                        promised.set_result(self._promise(lease, lease.ttl_s, received_at))
-                        await lease.wait_ended()
-                    finally:
-                        await _requeue(lease.subject, was_delivered=promised.done())
-        except Exception as error:
-            if not promised.done():
-                promised.set_exception(error)
-            elif not isinstance(error, folkmoot.GrantLost):
-                raise
-        finally:
-            del self._leases[lease.id], self._holders[lease]
-            lease.client.grants.give()
-
-
-async def _requeue(subject: object, *, was_delivered: bool) -> None:
-    """Return an unfinished queue item, which leaving its block would acknowledge."""
-    if isinstance(subject, folkmoot.Task):
-        with suppress(folkmoot.NotHeld):
-            if was_delivered:
-                await subject.fail(delay=0, reason="the HTTP worker did not renew its grant")
+    async def run(self) -> tuple[S, Leased]:
+        """Wait for it, and hand it over to the caller."""
+        call, options, began = self.call, self.options, time.monotonic()
+        ttl_s = None
+        with call.client.waiters.hold(options.wait_s > 0), call.interruptible():
+            if options.lease_id is None:
+                ttl_s = capped(call, options.ttl_s or DEFAULT_TTL_S)
+                lease, subject = await self._with_own_lease(ttl_s)
             else:
-                await subject.put_back()
+                with repeatable():
+                    lease = await call.cluster.find_lease(options.lease_id)
+                subject = await self.obtain(lease, options.wait_s)
+            grant = self.detach(subject, lease, ttl_s)
+        if time.monotonic() - began > _STALE_SHARE * lease.ttl:
+            await self._refresh(grant)
+        if call.disconnected.done() and not options.is_repeatable:  # it will never learn the ID
+            await grant.release()
+            raise call.interruption()
+        return subject, {"id": grant.id, **validity(call, lease, ttl_s)}
+
+    async def _with_own_lease(self, ttl_s: float) -> tuple[folkmoot.Lease, S]:
+        """If the lease lapses first, as in an outage, continue with another."""
+        wait_until = time.monotonic() + self.options.wait_s
+        with suppress(_Lapsed):
+            return await self._attempt(ttl_s, wait_until)
+        while True:
+            with suppress(_Lapsed):
+                return await self._attempt(max(ttl_s, _WAITING_TTL_MIN_S), wait_until)
+            if time.monotonic() >= wait_until:
+                raise folkmoot.Unavailable(
+                    f"the cluster did not answer within ttl={ttl_s:g}: retry, or pass a longer one"
+                )
+
+    async def _attempt(self, ttl_s: float, wait_until: float) -> tuple[folkmoot.Lease, S]:
+        cluster = self.call.cluster
+        with repeatable():
+            lease = await cluster.lease(ttl_s)
+        wait_s = max(0.0, wait_until - time.monotonic())
+        renewals = asyncio.create_task(_keep_renewing(lease)) if wait_s else None
+        try:
+            return lease, await self.obtain(lease, wait_s)
+        except BaseException as error:
+            detached_grants.revoke_nowait(cluster, lease)
+            if not isinstance(error, folkmoot.LeaseLost):
+                raise
+            if error.cause == "revoked":
+                raise grant_lost("an operator revoked the waiter's lease") from None
+            raise _Lapsed from None
+        finally:
+            if renewals is not None:
+                renewals.cancel()
+
+    async def _refresh(self, grant: DetachedGrant) -> None:
+        """Renew a grant's own lease, or learn of the caller's renewals. A failure costs nothing."""
+        lease = grant.lease
+        timeout_s = max(lease.remaining / 2, _WAITING_TTL_MIN_S)
+        with suppress(folkmoot.FolkmootError):
+            if grant.ttl is None:
+                await self.call.cluster.find_lease(lease.id, timeout=timeout_s)
+            else:
+                await lease.renew(grant.ttl, timeout=timeout_s)
+
+
+class _Lapsed(Exception):
+    """A grant's own lease passed its deadline before the grant arrived."""
+
+
+async def acquire(
+    call: Call, request: Callable[..., Awaitable[G]], options: Options, refusal: str, **details: Any
+) -> tuple[G, Granted]:
+    """Acquire with a proxy's method. `refusal` describes the resource if the wait times out.
+
+    `details` are what later operations on the grant need; see `detached_grants.detach`.
+    """
+
+    async def obtain(lease: folkmoot.Lease, wait_s: float) -> G:
+        try:
+            return await request(timeout=wait_s, lease=lease, keep_place=options.keep_place)
+        except folkmoot.OperationTimeout:
+            if call.cluster.state is not folkmoot.ConnectionState.CONNECTED:
+                raise
+            advice = "retry, or pass a longer `wait`"
+            if options.keep_place:
+                advice = "the lease keeps its place, so poll again"
+            detail = f"{refusal} (wait={options.wait_s:g}): {advice}"
+            raise Problem(409, "not_granted", detail) from None
+
+    detach = partial(detached_grants.detach, call.cluster, **details)
+    grant, leased = await Acquisition(call, options, obtain, detach).run()
+    return grant, {**leased, "token": grant.token, "fence": ".".join(map(str, grant.fence))}
+
+
+async def named_lease(call: Call, lease_id: str | None) -> folkmoot.Lease | None:
+    """Return the `lease=` argument for a write. The write fails if the lease has ended."""
+    return None if lease_id is None else await detached_grants.lease_by_id(call.cluster, lease_id)
+
+
+def capped(call: Call, ttl_s: float) -> float:
+    """Return the TTL for a grant that owns its lease."""
+    return min(ttl_s, call.gateway.settings.max_ttl_s)
+
+
+def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) -> Validity:
+    """Return for how long the caller may rely on a lease."""
+    waited_s = (time.monotonic() - call.received_at) * (1 - _CLOCK_DRIFT)
+    valid_s = min(lease.remaining, at_most_s or math.inf)
+    return {"valid_for": _round_down(valid_s), "waited": _round_down(waited_s)}
+
+
+@contextmanager
+def repeatable() -> Iterator[None]:
+    """Enclose a command that is safe to repeat, such as a renewal."""
+    try:
+        yield
+    except folkmoot.OutcomeUnknown as error:
+        raise folkmoot.Unavailable("the cluster did not answer in time: retry") from error
+
+
+async def _keep_renewing(lease: folkmoot.Lease) -> None:
+    ttl_s = max(lease.ttl, _WAITING_TTL_MIN_S)
+    while lease.remaining:
+        await asyncio.sleep(lease.remaining / 3)
+        with suppress(folkmoot.FolkmootError):
+            await lease.renew(ttl_s)
 
 
 def _round_down(seconds: float) -> float:

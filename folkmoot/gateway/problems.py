@@ -9,6 +9,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import Response
 
 import folkmoot
+from folkmoot.api.detached_grants import NEEDS_UPGRADE
 from folkmoot.gateway.schemas import Applied, ProblemDocument
 from folkmoot.gateway.values import dumps
 
@@ -37,6 +38,10 @@ _CODEC_ADVICE = {
     'send a larger number like {"$float": "1e20"}',
 }
 """Replaces the client's advice, which is about Python types and arguments."""
+_LEASE_LOST = (
+    "the lease has expired or was revoked: stop the work that it guarded, and create another"
+)
+_NEEDS_UPGRADE = f"this gateway keeps grants in leases, and {NEEDS_UPGRADE}"
 
 
 class Problem(Exception):
@@ -78,6 +83,10 @@ def problem_of(error: Exception) -> Problem:
             return error
         case HTTPException():
             return no_route((error.headers or {}).get("Allow", ""))
+        case folkmoot.LeaseLost():
+            return Problem(410, error.code, _LEASE_LOST)
+        case folkmoot.BadCommand() if NEEDS_UPGRADE in str(error):
+            return Problem(501, "needs_upgrade", _NEEDS_UPGRADE)
         case folkmoot.GrantLost() | folkmoot.NotHeld():
             return grant_lost(str(error))
         case folkmoot.DecodeError():  # only reads return stored values
@@ -118,7 +127,7 @@ def overloaded(what: str, limit: int) -> Problem:
 
 def draining(applied: Applied = "no") -> Problem:
     """Return the problem for a request that would delay shutdown."""
-    detail = "this gateway is stopping: finish within the current validity, and use another one"
+    detail = "this gateway is stopping: retry on another one, where your grants are valid too"
     return Problem(503, "draining", detail, applied=applied, retry_after=1)
 
 

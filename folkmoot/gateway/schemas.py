@@ -10,6 +10,7 @@ from folkmoot.gateway.settings import WAIT_MAX_S
 
 DURATION_MAX_S = 10**9
 FENCE_PATTERN = r"^[0-9]{1,18}\.[0-9]{1,18}$"
+LEASE_PATTERN = r"^lease-[1-9][0-9]{0,17}-[0-9a-f]{32}$"
 
 CodecName = Literal["msgpack", "json", "bytes"]
 Applied = Literal["yes", "no", "unknown"]
@@ -39,6 +40,16 @@ GrantTtl = Annotated[
     float | None,
     Query(ge=0.1, le=DURATION_MAX_S, description="Requested validity in seconds; see `valid_for`."),
 ]
+Lease = Annotated[
+    str | None, Query(pattern=LEASE_PATTERN, description="The `id` of the lease that will own it.")
+]
+KeepPlace = Annotated[
+    bool, Query(description="With `lease`, stay in the queue after `wait`, for the next poll.")
+]
+RequestKey = Annotated[
+    str | None, Query(description="With `lease`, a name under which the request can be repeated.")
+]
+Label = Annotated[str, Query(max_length=64, description="Identifies the holder to operators.")]
 Wait = Annotated[float, Query(ge=0, le=WAIT_MAX_S, description="Seconds to wait.")]
 Count = Annotated[int, Query(ge=1, le=1 << 30)]
 Priority = Annotated[int, Query(gt=-(1 << 31), lt=1 << 31, description="Higher goes first.")]
@@ -80,7 +91,7 @@ class Validity(TypedDict):
 
 
 class Leased(Validity):
-    """Renew and release it at /v1/grants/{id}, on the same gateway. Keep `id` secret."""
+    """Renew and release it at /v1/grants/{id}, on any gateway. Keep `id` secret."""
 
     id: str
 

@@ -1,4 +1,4 @@
-"""Starts a gateway, and stops it without breaking a promise."""
+"""Starts and stops a gateway."""
 
 import asyncio
 import ipaddress
@@ -33,13 +33,13 @@ _KEEP_ALIVE_S = 120
 
 class _Server(uvicorn.Server):
     def capture_signals(self) -> Any:
-        """Leave signals to the caller: uvicorn would stop listening while grants are valid."""
+        """Leave signals to the caller, which must end waits and streams first."""
         return nullcontext()
 
 
 @asynccontextmanager
 async def serve(settings: Settings) -> AsyncIterator[Gateway]:
-    """Run a gateway during a block. However the block ends, the gateway drains first."""
+    """Run a gateway during a block. At its end, requests in flight get a moment to finish."""
     gateway = Gateway(settings)
     _check_settings(gateway)
     server = _Server(_configure(gateway))
@@ -55,14 +55,11 @@ async def serve(settings: Settings) -> AsyncIterator[Gateway]:
             yield gateway
         finally:
             with anyio.CancelScope(shield=True):
-                await _drain(gateway, server, serving)
+                await _stop(gateway, server, serving)
 
 
-async def _drain(gateway: Gateway, server: uvicorn.Server, serving: asyncio.Task[None]) -> None:
+async def _stop(gateway: Gateway, server: uvicorn.Server, serving: asyncio.Task[None]) -> None:
     gateway.draining.set_result(None)
-    if left_s := gateway.leases.stop_promising():
-        logger.warning("waiting up to %.1f s for grants to be released or expire", left_s)
-    await gateway.leases.drain()
     gateway.feeds.close()
     server.should_exit = True
     await asyncio.wait([serving], timeout=_FINISH_S)

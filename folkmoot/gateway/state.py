@@ -4,7 +4,6 @@ import asyncio
 
 from folkmoot.gateway.clients import ClientPool
 from folkmoot.gateway.feeds import Feeds
-from folkmoot.gateway.leases import Leases
 from folkmoot.gateway.resource_settings import SettingsReporter
 from folkmoot.gateway.settings import Settings
 
@@ -17,7 +16,6 @@ class Gateway:
         self.address = ""
         """The base URL, once it is listening."""
         self.clients = ClientPool(settings)
-        self.leases = Leases()
         self.resource_settings = SettingsReporter()
         self.feeds = Feeds(settings.limits.heartbeat_s)
         self.draining = asyncio.Future[None]()

@@ -71,11 +71,7 @@ class Api(httpx.AsyncClient):
 async def running(url="memory://", **options):
     settings = Settings(**{"url": url, "listen": "127.0.0.1:0", "max_ttl_s": 30, **options})
     async with serve(settings) as gateway, Api(gateway) as api:
-        try:
-            yield api
-        finally:
-            for lease in gateway.leases._holders:  # spares each test the drain
-                lease.ended.set()
+        yield api
 
 
 @contextmanager
@@ -102,3 +98,17 @@ async def until(condition):
     with anyio.fail_after(15):
         while not condition():  # noqa: ASYNC110
             await anyio.sleep(0.005)
+
+
+async def until_state(read):
+    """Wait until an async function returns something true."""
+    with anyio.fail_after(15):
+        while not await read():  # noqa: ASYNC110
+            await anyio.sleep(0.005)
+
+
+async def until_waiting(api, path, count):
+    async def has_them():
+        return (await api.ok(f"GET {path}"))["waiting"] == count
+
+    await until_state(has_them)

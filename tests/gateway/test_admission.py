@@ -91,7 +91,7 @@ async def test_an_offer_of_http2_is_ignored(connection, body):
 
 
 async def test_limits_refuse_at_once_and_spare_holders():
-    async with running(limits=Limits(streams=1, waiters=1, grants=3)) as api:
+    async with running(limits=Limits(streams=1, waiters=1)) as api:
         async with api.events("maps/m/events"):
             assert problem(await api.get("maps/m/events")) == OVERLOADED
         grant = await api.ok("POST locks/a/acquire")
@@ -99,7 +99,6 @@ async def test_limits_refuse_at_once_and_spare_holders():
         await until(lambda: api.session.waiters.used)
         assert problem(await api.post("locks/a/acquire?wait=20")) == OVERLOADED
         await api.ok("POST locks/b/acquire")
-        assert problem(await api.post("locks/c/acquire")) == OVERLOADED
         await api.ok(f"POST grants/{grant['id']}/renew")
         await api.ok(f"DELETE grants/{grant['id']}")
         await waiter

@@ -10,9 +10,10 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.gateway import leases
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
-from tests.gateway.support import Api, problem, running, until
+from tests.gateway.support import Api, problem, running, until, until_state, until_waiting
 
 pytestmark = pytest.mark.anyio
 
@@ -37,7 +38,7 @@ async def test_callers_of_one_session_exclude_each_other(api):
 
     await asyncio.gather(*(increment() for _ in range(10)))
     assert await api.cluster.counter("c").get() == 10
-    assert api.session.grants.used == 0
+    assert await api.cluster.leases() == []
 
 
 async def test_unrelated_callers_are_not_a_deadlock(api):
@@ -47,11 +48,13 @@ async def test_unrelated_callers_are_not_a_deadlock(api):
     assert [problem(one) for one in await asyncio.gather(*waits)] == [BUSY, BUSY]
 
 
-async def test_validity_is_capped_by_the_session(api, monkeypatch):
+async def test_validity_is_capped_by_max_ttl(api):
     grant = await api.ok("POST locks/l/acquire?ttl=1000")
     assert 10 < grant["valid_for"] <= 30
-    monkeypatch.setattr(folkmoot.Cluster, "session_remaining", lambda _: 1.5)
-    assert (await api.ok(f"POST grants/{grant['id']}/renew"))["valid_for"] == 1.5
+    assert 10 < (await api.ok(f"POST grants/{grant['id']}/renew?ttl=1e9"))["valid_for"] <= 30
+    assert (await api.ok(f"POST grants/{grant['id']}/renew?ttl=1.5"))["valid_for"] == 1.5
+    [lease] = await api.cluster.leases()
+    assert lease.remaining <= 31
 
 
 def test_session_remaining_in_the_sync_api():
@@ -128,8 +131,7 @@ async def test_transfer_waits_for_the_leader(api):
     term = await api.ok("POST elections/e/campaign?ttl=20", "a")
     assert (await api.ok("GET elections/e"))["leader"]["value"] == "a"
     successor = asyncio.create_task(api.ok("POST elections/e/campaign?wait=20&priority=9"))
-    await until(lambda: api.session.waiters.used)
-    await api.cluster.counter("barrier").add()
+    await until_state(election.candidates)
     await election.transfer_to((await election.candidates())[0])
     assert problem(await api.do(f"POST grants/{term['id']}/renew")) == LOST
     await anyio.sleep(0.1)
@@ -141,23 +143,22 @@ async def test_transfer_waits_for_the_leader(api):
 async def test_disconnected_waiter_is_withdrawn(api):
     await api.ok("POST locks/l/acquire")
     async with api.raw("POST /v1/locks/l/acquire?wait=100 HTTP/1.1\nHost: localhost\n\n"):
-        await until(lambda: api.session.waiters.used)
-        await api.cluster.counter("barrier").add()
-        assert (await api.ok("GET locks/l"))["waiting"] == 1
+        await until_waiting(api, "locks/l", 1)
     await until(lambda: not api.session.waiters.used)
     await api.cluster.counter("barrier").add()
     assert (await api.ok("GET locks/l"))["waiting"] == 0
+    assert len(await api.cluster.leases()) == 1
 
 
 async def test_item_granted_during_a_disconnect_is_put_back(api, monkeypatch):
-    add, granted, gone = api.gateway.leases.add, anyio.Event(), anyio.Event()
+    granted, gone = anyio.Event(), anyio.Event()
 
-    async def add_late(*args):
+    async def refresh_late(*args):
         granted.set()
         await gone.wait()
-        return await add(*args)
 
-    monkeypatch.setattr(api.gateway.leases, "add", add_late)
+    monkeypatch.setattr(leases, "_STALE_SHARE", 0)
+    monkeypatch.setattr(leases.Acquisition, "_refresh", refresh_late)
     await api.ok("POST queues/q/items", "job")
     async with api.raw("POST /v1/queues/q/take?ttl=30 HTTP/1.1\nHost: localhost\n\n"):
         await granted.wait()
@@ -208,16 +209,14 @@ async def test_registration(api):
 
 
 @pytest.mark.parametrize("ending", ["return", "raise", "cancel"])
-async def test_every_shutdown_drains(ending, caplog):
+async def test_every_shutdown_ends_waits_but_no_grant(ending, node, caplog):
     caplog.set_level(logging.DEBUG, "uvicorn")
     caplog.set_level(logging.DEBUG, "folkmoot")
-    stop = anyio.Event()
+    url, stop = f"folkmoot://{node.client_address}", anyio.Event()
 
     async def run(task_status):
         with suppress(ZeroDivisionError), anyio.CancelScope() as scope:
-            async with serve(
-                Settings(url="memory://", listen="127.0.0.1:0", max_ttl_s=30)
-            ) as gateway:
+            async with serve(Settings(url=url, listen="127.0.0.1:0", max_ttl_s=30)) as gateway:
                 task_status.started(gateway)
                 await stop.wait()
                 if ending == "raise":
@@ -229,20 +228,16 @@ async def test_every_shutdown_drains(ending, caplog):
     async with anyio.create_task_group() as tasks, Api(await tasks.start(run)) as api:
         grant = await acquire(api, "POST locks/l/acquire?ttl=20")
         waiter = asyncio.create_task(api.do("POST locks/l/acquire?wait=20"))
-        await until(lambda: api.session.waiters.used)
+        await until_waiting(api, "locks/l", 1)
         async with api.events("counters/c/events") as read:
             await read()
             stop.set()
             assert (await read())[1]["code"] == "draining"
         assert problem(await waiter) == DRAINING
-        for line in (
-            f"POST grants/{grant['id']}/renew",
-            "POST locks/new/acquire",
-            f"GET {api.gateway.address}/readyz",
-        ):
-            assert problem(await api.do(line)) == DRAINING
-        await anyio.sleep(0.3)
-        await api.ok(f"POST counters/c/add?fence={grant['fence']}")
+    assert time.monotonic() < grant["deadline"], "it does not wait for the grant"
+    async with running(url) as api:
+        assert (await api.ok("GET locks/l"))["waiting"] == 0
+        assert len(await api.cluster.leases()) == 1
+        await api.ok(f"POST grants/{grant['id']}/renew")
         await api.ok(f"DELETE grants/{grant['id']}")
-    assert time.monotonic() < grant["deadline"], "a release ends the drain"
     assert grant["id"] not in caplog.text

@@ -70,6 +70,23 @@ def test_validity_survives_repeated_signals(tmp_path):
         assert child.wait(20) == 0
 
 
+def test_renewing_holder_survives_a_killed_gateway(tmp_path):
+    url = f"shared://{tmp_path}/data"
+    with process(url) as (_, second), process(url) as (victim, first):
+        kept = first.post("/v1/locks/kept/acquire?ttl=2").json()["id"]
+        first.post("/v1/locks/abandoned/acquire?ttl=3").raise_for_status()
+        victim.kill()
+
+        def is_abandoned_lock_free():
+            second.post(f"/v1/grants/{kept}/renew").raise_for_status()
+            return second.post("/v1/locks/abandoned/acquire?wait=0.3").is_success
+
+        began = time.monotonic()
+        wait_until(is_abandoned_lock_free)
+        assert time.monotonic() - began < 10, "it ends with its own ttl, not with --max-ttl"
+        second.delete(f"/v1/grants/{kept}").raise_for_status()
+
+
 @needs("curl")
 @pytest.mark.parametrize("flags", [[], ["--tls"]])
 def test_up_prints_working_curl_lines(flags):
@@ -88,11 +105,10 @@ def test_up_prints_working_curl_lines(flags):
             )
             assert json.loads(added) == {"value": 1}
             assert b'"value":"hello"' in events
-            child.terminate()
-            time.sleep(0.5)
             url = f"{re.search(r'http://[^/ ]+/v1', text)[0]}/grants/{json.loads(grant)['id']}"
             headers = {"Authorization": f"Bearer {env.get('TOKEN')}"}
             httpx.delete(url, headers=headers, trust_env=False).raise_for_status()
+            child.terminate()
             assert child.wait(20) == 0
         finally:
             child.kill()

@@ -97,45 +97,58 @@ async def test_readiness_needs_a_server_but_no_token(cluster, node):
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs node")
 @pytest.mark.parametrize("fault", ["", "lost", "stalled"])
-async def test_node_example_renews_and_aborts_on_loss(secured, tokens, fault):
+async def test_node_example_renews_and_aborts_on_loss(secured, tokens, fault, monkeypatch):
+    async def renew(*_):
+        if fault == "lost":
+            raise folkmoot.NotHeld("the lock was broken")
+        await anyio.sleep(5)  # renewals hang, and fenced writes still succeed
+
+    if fault:
+        monkeypatch.setattr("folkmoot.api.detached_grants.DetachedGrant.renew", renew)
     script = Path(__file__).parents[2] / "examples" / "gateway" / "hold.mjs"
     env = os.environ | {"TOKEN": tokens["ann"]}
     async with secured() as api:
-        leases = api.gateway.leases._leases
-        line = ["node", script, api.gateway.address, "open/node", "20" if fault else "4"]
-        child = asyncio.create_task(anyio.run_process(line, env=env, check=False))
-        await until(lambda: leases)
-        [lease] = leases.values()
-        if fault == "lost":
-            lease.ended.set()
-        if fault == "stalled":
-            async with lease.busy:  # renewals hang, and fenced writes still succeed
-                await child
-        done = await child
+        line = ["node", script, api.gateway.address, f"open/node{fault}", "20" if fault else "4"]
+        done = await anyio.run_process(line, env=env, check=False)
     assert done.returncode == bool(fault), done.stderr
     assert (b"deadline" in done.stderr) == (fault == "stalled")
     assert (b"step 4" in done.stdout) == (not fault)
 
 
-async def test_grants_and_quotas_belong_to_a_token(secured, tokens):
+async def test_grants_belong_to_an_identity(secured, cluster, tokens):
     ann, bob = bearer(tokens["ann"]), bearer(tokens["bob"])
-    async with secured(grants=4) as api:
+    rotated = bearer(await anyio.to_thread.run_sync(command, cluster, "token issue ann"))
+    async with secured() as api:
+        lease = (await api.ok("POST leases", headers=ann))["id"]
         grant = await api.ok("POST locks/open%2Fa/acquire", headers=ann)
-        assert problem(await api.delete(f"grants/{grant['id']}", headers=bob))[0] == 410
-        assert problem(await api.post("locks/open%2Fb/acquire", headers=ann))[1] == "overloaded"
-        await api.ok("POST locks/open%2Fb/acquire", headers=bob)
-        await api.ok(f"POST grants/{grant['id']}/renew", headers=ann)
+        for line in (f"DELETE grants/{grant['id']}", f"POST grants/{grant['id']}/renew"):
+            assert problem(await api.do(line, headers=bob))[0] == 410
+        for line in (f"DELETE leases/{lease}", f"POST locks/open%2Fb/acquire?lease={lease}"):
+            assert problem(await api.do(line, headers=bob))[0] == 403
+        await api.ok(f"POST grants/{grant['id']}/renew", headers=rotated)
 
 
-async def test_holder_is_never_evicted(secured, tokens):
+async def test_quotas_belong_to_a_token(secured, tokens):
+    ann, bob = bearer(tokens["ann"]), bearer(tokens["bob"])
+    async with (
+        secured(streams=4) as api,
+        Api(api.gateway, headers=ann) as first,
+        Api(api.gateway, headers=bob) as second,
+        first.events("maps/open/events"),
+    ):
+        assert problem(await first.get("maps/open/events"))[1] == "overloaded"
+        async with second.events("maps/open/events") as read:
+            assert (await read())[0] == "resync"
+
+
+async def test_grant_outlasts_the_session_of_its_token(secured, tokens):
     ann, bob = bearer(tokens["ann"]), bearer(tokens["bob"])
     async with secured(tokens=1, idle_client_s=0.1) as api:
         grant = await api.ok("POST locks/open%2Fc/acquire", headers=ann)
-        await anyio.sleep(0.3)
-        assert problem(await api.get("maps/open", headers=bob))[1] == "overloaded"
-        await api.ok(f"DELETE grants/{grant['id']}", headers=ann)
-        await api.ok("GET maps/open", headers=bob)
+        assert problem(await api.post("locks/open%2Fc/acquire", headers=bob))[1] == "not_granted"
         await until(lambda: not api.gateway.clients._clients)
+        await api.ok(f"POST grants/{grant['id']}/renew", headers=ann)
+        await api.ok(f"DELETE grants/{grant['id']}", headers=ann)
 
 
 async def test_bad_tokens_evict_nothing(secured, tokens):

@@ -37,7 +37,7 @@ _YOUNG_OBJECTS = 20_000
     type=Number(1, 1800),
     default=DEFAULT_MAX_TTL_S,
     metavar="SECONDS",
-    help=f"Longest validity of a grant.  [default {DEFAULT_MAX_TTL_S:g}]",
+    help=f"Longest validity of a grant without `lease`.  [default {DEFAULT_MAX_TTL_S:g}]",
 )
 @click.option("--https-cert", metavar="FILE", help="Serve HTTPS with this PEM certificate chain.")
 @click.option("--https-key", metavar="FILE", help="The private key of --https-cert.")
@@ -63,7 +63,7 @@ def gateway(options: Options, /, **flags: Any) -> int:
     --url can also be a data directory. On a cluster with TLS, each caller sends its own bearer
     token, and the gateway needs only ca.crt.
 
-    On SIGTERM or Ctrl-C, the gateway waits until its grants are released or no longer valid.
+    Grants live in the cluster, so they outlast the gateway, and any gateway can renew them.
     """
     prepare_process()
 
@@ -118,7 +118,7 @@ async def _serve(options: Options, settings: Settings) -> None:
     from folkmoot.cli.common.running import TO_END, heeded
     from folkmoot.gateway.server import serve
 
-    # The receiver outlives the drain, so further signals cannot cut it short.
+    # The receiver outlives the shutdown, so further signals cannot cut it short.
     with anyio.open_signal_receiver(*heeded((*TO_END, signal.SIGHUP))) as signals:
         async with serve(settings) as running:
             gc.freeze()

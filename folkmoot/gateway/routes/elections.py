@@ -8,11 +8,14 @@ from typing_extensions import TypedDict
 import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.leases import Options, acquire
 from folkmoot.gateway.schemas import (
     Codec,
     Granted,
     GrantTtl,
+    KeepPlace,
     LastEventId,
+    Lease,
     Name,
     Priority,
     Value,
@@ -47,11 +50,15 @@ async def campaign(
     wait: Wait = 0,
     ttl: GrantTtl = None,
     codec: Codec = None,
+    lease: Lease = None,
+    keep_place: KeepPlace = False,
 ) -> Granted:
     """Become the leader. The optional body is the value to publish, such as an address."""
-    election = call.cluster.election(name, codec=codec)
+    election = call.client.keep_open(call.cluster.election(name, codec=codec))
     request = partial(election.acquire, value=from_json(body), priority=priority)
-    _, granted = await call.acquire(request, wait, ttl, f"election {name!r} has another leader")
+    options = Options(wait, ttl, lease, keep_place)
+    refusal = f"election {name!r} has another leader"
+    _, granted = await acquire(call, request, options, refusal, codec=codec)
     return granted
 
 

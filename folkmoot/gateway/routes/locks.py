@@ -1,26 +1,28 @@
 """Locks and semaphores."""
 
 from functools import partial
-from typing import Annotated, Any
+from typing import Any
 
-from fastapi import Query
 from typing_extensions import TypedDict
 
 from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.leases import Options, acquire
 from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import (
     Count,
     EffectiveSettings,
     Granted,
     GrantTtl,
+    KeepPlace,
+    Label,
+    Lease,
     Name,
+    RequestKey,
     Wait,
 )
 
 locks = router_for("locks")
 semaphores = router_for("semaphores")
-
-Label = Annotated[str, Query(max_length=64, description="Identifies the holder to operators.")]
 
 
 class Holder(TypedDict):
@@ -55,11 +57,18 @@ class GrantedPermits(Granted):
 
 @locks.post("/{name}/acquire")
 async def acquire_lock(
-    call: Caller, name: Name, wait: Wait = 0, ttl: GrantTtl = None, label: Label = ""
+    call: Caller,
+    name: Name,
+    wait: Wait = 0,
+    ttl: GrantTtl = None,
+    label: Label = "",
+    lease: Lease = None,
+    keep_place: KeepPlace = False,
 ) -> Granted:
     """Acquire a lock. Waiters are served in order."""
-    request = partial(call.cluster.lock(name).acquire, label=label)
-    _, granted = await call.acquire(request, wait, ttl, f"lock {name!r} is held")
+    request = partial(call.client.keep_open(call.cluster.lock(name)).acquire, label=label)
+    options = Options(wait, ttl, lease, keep_place)
+    _, granted = await acquire(call, request, options, f"lock {name!r} is held")
     return granted
 
 
@@ -79,11 +88,16 @@ async def acquire_permits(
     wait: Wait = 0,
     ttl: GrantTtl = None,
     label: Label = "",
+    lease: Lease = None,
+    request_key: RequestKey = None,
+    keep_place: KeepPlace = False,
 ) -> GrantedPermits:
     """Acquire `count` permits. `permits` is the size of the semaphore, if this creates it."""
     semaphore = call.cluster.semaphore(name, permits=permits)
-    request = partial(semaphore.acquire, count, label=label)
-    acquisition = call.acquire(request, wait, ttl, f"semaphore {name!r} has too few free permits")
+    request = partial(semaphore.acquire, count, label=label, request_key=request_key)
+    options = Options(wait, ttl, lease, keep_place, request_key, is_exclusive=False)
+    refusal = f"semaphore {name!r} has too few free permits"
+    acquisition = acquire(call, request, options, refusal, permits=permits)
     (_, granted), settings = await call.gateway.resource_settings.after(
         acquisition, semaphore, permits=permits
     )

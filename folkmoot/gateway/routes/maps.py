@@ -13,12 +13,14 @@ import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.leases import named_lease
 from folkmoot.gateway.problems import Problem, invalid
 from folkmoot.gateway.schemas import (
     Codec,
     Expiry,
     Fence,
     LastEventId,
+    Lease,
     Name,
     Value,
     Written,
@@ -82,12 +84,14 @@ async def set_key(
     ttl: Expiry = None,
     fence: Fence = None,
     codec: Codec = None,
+    lease: Lease = None,
     if_match: IfMatch = None,
     if_none_match: IfAbsent = None,
 ) -> Written:
     """Set a key to the body."""
     proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
-    write = partial(proxy.set, key, from_json(body), ttl=ttl, fence=parse_fence(fence))
+    owner = await named_lease(call, lease)
+    write = partial(proxy.set, key, from_json(body), ttl=ttl, lease=owner, fence=parse_fence(fence))
     return await _set(call, write, partial(proxy.entry, key), if_match, if_none_match)
 
 
@@ -156,12 +160,14 @@ async def set_value(
     ttl: Expiry = None,
     fence: Fence = None,
     codec: Codec = None,
+    lease: Lease = None,
     if_match: IfMatch = None,
     if_none_match: IfAbsent = None,
 ) -> Written:
     """Set a value to the body."""
     proxy = call.client.keep_open(call.cluster.value(name, codec=codec))
-    write = partial(proxy.set, from_json(body), ttl=ttl, fence=parse_fence(fence))
+    owner = await named_lease(call, lease)
+    write = partial(proxy.set, from_json(body), ttl=ttl, lease=owner, fence=parse_fence(fence))
     return await _set(call, write, proxy.entry, if_match, if_none_match)
 
 

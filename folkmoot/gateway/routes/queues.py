@@ -1,18 +1,23 @@
 """Work queues. `grants` acknowledges and fails their items."""
 
+from functools import partial
 from typing import Any
 
 from typing_extensions import TypedDict
 
 from folkmoot.gateway.binding import Caller, router_for
+from folkmoot.gateway.leases import Options, acquire
 from folkmoot.gateway.schemas import (
     Codec,
     Delay,
     Fence,
     Granted,
     GrantTtl,
+    KeepPlace,
+    Lease,
     Name,
     Priority,
+    RequestKey,
     Value,
     Wait,
     parse_fence,
@@ -67,11 +72,20 @@ async def put_item(
 
 @router.post("/{name}/take")
 async def take_item(
-    call: Caller, name: Name, wait: Wait = 0, ttl: GrantTtl = None, codec: Codec = None
+    call: Caller,
+    name: Name,
+    wait: Wait = 0,
+    ttl: GrantTtl = None,
+    codec: Codec = None,
+    lease: Lease = None,
+    request_key: RequestKey = None,
+    keep_place: KeepPlace = False,
 ) -> Claimed:
     """Claim the next item."""
     queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
-    task, granted = await call.acquire(queue.obtain, wait, ttl, f"queue {name!r} has no item ready")
+    request = partial(queue.obtain, request_key=request_key)
+    options = Options(wait, ttl, lease, keep_place, request_key, is_exclusive=False)
+    task, granted = await acquire(call, request, options, f"queue {name!r} has no item ready")
     return {**granted, "item": task.id, "attempt": task.attempt, "value": to_json(task.value)}
 
 

@@ -8,11 +8,14 @@ from pydantic import BaseModel, Field
 from typing_extensions import TypedDict
 
 import folkmoot
+from folkmoot.api.detached_grants import DetachedGrant, detach_registration
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.leases import Acquisition, Options
 from folkmoot.gateway.schemas import (
     GrantTtl,
     LastEventId,
+    Lease,
     Leased,
     Name,
 )
@@ -53,16 +56,25 @@ class Services(TypedDict):
 
 @router.post("/{name}/services/{service}")
 async def register(
-    call: Caller, name: Name, service: Service, body: NewInstance, ttl: GrantTtl = None
+    call: Caller,
+    name: Name,
+    service: Service,
+    body: NewInstance,
+    ttl: GrantTtl = None,
+    lease: Lease = None,
 ) -> Leased:
     """List an instance for as long as its grant is renewed."""
     metadata = {key: from_json(value) for key, value in body.metadata.items()}
-    registration = call.cluster.registry(name).register(service, body.address, metadata)
-    call.gateway.leases.check_open()
-    lease, validity = await call.gateway.leases.add(
-        call.client, registration, ttl, call.received_at
-    )
-    return {"id": lease.id, **validity}
+    registry = call.client.keep_open(call.cluster.registry(name))
+
+    async def obtain(owner: folkmoot.Lease, _: float) -> None:
+        await registry.register(service, body.address, metadata, lease=owner).obtain()
+
+    def detach(_: None, owner: folkmoot.Lease, ttl_s: float | None) -> DetachedGrant:
+        return detach_registration(call.cluster, name, service, body.address, owner, ttl_s)
+
+    _, leased = await Acquisition(call, Options(0, ttl, lease), obtain, detach).run()
+    return leased
 
 
 @router.get("/{name}/services/{service}")

@@ -1,7 +1,6 @@
 """Transactions: a list of writes, of which all or none are applied."""
 
 from collections.abc import Callable
-from contextlib import AsyncExitStack
 from functools import partial
 from typing import Annotated, Any, Literal
 
@@ -10,11 +9,14 @@ from pydantic import BaseModel, Field
 from typing_extensions import TypedDict
 
 import folkmoot
+from folkmoot.api.detached_grants import DetachedTask, grant_by_id, is_loss
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.problems import Problem, invalid, problem_of
+from folkmoot.gateway.leases import named_lease
+from folkmoot.gateway.problems import Problem, grant_lost, invalid, problem_of
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
+    LEASE_PATTERN,
     CodecName,
     Fence,
     Integer,
@@ -27,6 +29,7 @@ router = router_for("transactions")
 
 Version = Annotated[int, Field(ge=0, description="The required version; 0 requires absence.")]
 Seconds = Annotated[float, Field(gt=0, le=DURATION_MAX_S)]
+LeaseId = Annotated[str, Field(pattern=LEASE_PATTERN, description="The lease that will own it.")]
 
 
 class _Named(BaseModel, extra="forbid", strict=True):
@@ -44,6 +47,7 @@ class MapSet(_WithValue):
     op: Literal["map.set"]
     key: str
     ttl: Seconds | None = None
+    lease: LeaseId | None = None
     if_version: Version | None = None
 
 
@@ -68,6 +72,7 @@ class ValueSet(_WithValue):
 
     op: Literal["value.set"]
     ttl: Seconds | None = None
+    lease: LeaseId | None = None
     if_version: Version | None = None
 
 
@@ -140,55 +145,50 @@ class Committed(TypedDict):
 @router.post("")
 async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committed:
     """Apply all operations or none. A problem's `operation` is the index of the rejected one."""
+    tasks = await _acknowledged_tasks(call, body)
+    methods = [
+        tasks[one.id].acknowledgement() if isinstance(one, QueueAck) else await _method(call, one)
+        for one in body
+    ]
     outcomes: list[folkmoot.Outcome[Any]] = []
     try:
-        async with AsyncExitStack() as stack:
-            tasks = await _claimed_tasks(call, body, stack)
-            async with call.cluster.transaction() as transaction:
-                if fence is not None:
-                    transaction.require(parse_fence(fence))
-                outcomes += [
-                    transaction.do(
-                        tasks[one.id].release
-                        if isinstance(one, QueueAck)
-                        else _method(call.cluster, one)
-                    )
-                    for one in body
-                ]
-    except folkmoot.CommandError as error:
-        raise _rejection(error, outcomes) from None
+        async with call.cluster.transaction() as transaction:
+            if fence is not None:
+                transaction.require(parse_fence(fence))
+            outcomes += map(transaction.do, methods)
+    except (folkmoot.CommandError, folkmoot.LeaseLost) as error:
+        raise _rejection(error, body, outcomes) from None
+    for task in tasks.values():
+        task.finished()
     return {"results": [to_json(outcome.value) for outcome in outcomes]}
 
 
-async def _claimed_tasks(
-    call: Call, operations: Operations, stack: AsyncExitStack
-) -> dict[str, folkmoot.Task[Any]]:
-    """Begin to release the acknowledged items, in a fixed order that cannot deadlock."""
-    tasks = {}
-    for id in sorted(one.id for one in operations if isinstance(one, QueueAck)):
-        lease = call.gateway.leases.find(call.client, id)
-        if id in tasks or not isinstance(lease.subject, folkmoot.Task):
+async def _acknowledged_tasks(call: Call, operations: Operations) -> dict[str, DetachedTask]:
+    tasks: dict[str, DetachedTask] = {}
+    for id in (one.id for one in operations if isinstance(one, QueueAck)):
+        task = await grant_by_id(call.cluster, id)
+        if id in tasks or not isinstance(task, DetachedTask):
             raise invalid("each queue.ack needs the grant ID of a different queue item")
-        await stack.enter_async_context(lease.release())
-        tasks[id] = lease.subject
+        tasks[id] = task
     return tasks
 
 
-def _method(cluster: folkmoot.Cluster, write: Write) -> Callable[[], Any]:
+async def _method(call: Call, write: Write) -> Callable[[], Any]:
     """Return the proxy's method, with its arguments bound."""
+    cluster, lease = call.cluster, await named_lease(call, getattr(write, "lease", None))
     name, codec = write.name, getattr(write, "codec", None)
     value = from_json(getattr(write, "value", None))
     match write:
         case MapSet(key=key, ttl=ttl, if_version=version):
-            return partial(
-                cluster.map(name, codec=codec).set, key, value, ttl=ttl, if_version=version
-            )
+            set_key = cluster.map(name, codec=codec).set
+            return partial(set_key, key, value, ttl=ttl, if_version=version, lease=lease)
         case MapDelete():
             return partial(cluster.map(name).delete, write.key, if_version=write.if_version)
         case MapCheck():
             return partial(cluster.map(name).check, write.key, if_version=write.if_version)
         case ValueSet(ttl=ttl, if_version=version):
-            return partial(cluster.value(name, codec=codec).set, value, ttl=ttl, if_version=version)
+            set_value = cluster.value(name, codec=codec).set
+            return partial(set_value, value, ttl=ttl, if_version=version, lease=lease)
         case ValueDelete():
             return partial(cluster.value(name).delete, if_version=write.if_version)
         case CounterAdd():
@@ -202,13 +202,17 @@ def _method(cluster: folkmoot.Cluster, write: Write) -> Callable[[], Any]:
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)
 
 
-def _rejection(error: folkmoot.CommandError, outcomes: list[folkmoot.Outcome[Any]]) -> Problem:
+def _rejection(
+    error: Exception, operations: Operations, outcomes: list[folkmoot.Outcome[Any]]
+) -> Problem:
     problem = problem_of(error)
     for index, outcome in enumerate(outcomes):
         try:
             _ = outcome.value
         except folkmoot.FolkmootError as own:
             if own is error:
+                if isinstance(operations[index], QueueAck) and is_loss(error):
+                    problem = grant_lost("the queue item is no longer held")
                 problem.document["operation"] = index
                 break
     return problem

@@ -185,12 +185,19 @@ class Task(Grant, Generic[V]):
         await self._release(UNUSED)
 
     def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
-        if delay is None:
-            delay_s = min(self._retry_delay_s * 2.0 ** min(self.attempt - 1, 60), RETRY_DELAY_MAX_S)
-        else:
-            delay_s = seconds(delay, "delay")
-        text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
-        return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
+        return failure(self.attempt, self._retry_delay_s, delay, is_hopeless, reason)
+
+
+def failure(
+    attempt: int, retry_delay_s: float, delay: Duration | None, is_hopeless: bool, reason: str
+) -> Outcome:
+    """Return the command that fails this attempt at an item. See `Task.fail()`."""
+    if delay is None:
+        delay_s = min(retry_delay_s * 2.0 ** min(attempt - 1, 60), RETRY_DELAY_MAX_S)
+    else:
+        delay_s = seconds(delay, "delay")
+    text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
+    return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
 
 
 @instead(

@@ -1,0 +1,340 @@
+"""Grants of leases that no client keeps track of, named by a string. The HTTP gateway uses them.
+
+The string holds the lease's ID and the grant's token, so any client can act on the grant. Nothing
+here acquires, and each command names the token, so a stale ID cannot affect a later grant.
+
+A grant may *own* its lease. The lease then ends with the grant.
+"""
+
+from __future__ import annotations
+
+import base64
+import math
+import zlib
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgpack
+
+from folkmoot.api.cluster import Cluster
+from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.client.resource import ResourceHandle, Undo
+from folkmoot.core.errors import (
+    Fenced,
+    LeaseLost,
+    NotHeld,
+    PermissionDenied,
+    ResourceDeleted,
+    ResourceTypeError,
+    UsageError,
+)
+from folkmoot.core.protocol.lease_scope import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS, NEEDS_UPGRADE
+from folkmoot.core.session.claim_states import Input
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.primitives.base.grant_machine import HeldMachine
+from folkmoot.primitives.base.guarded_grant import Grant, claim_of
+from folkmoot.primitives.base.lease import Lease, require_leases, state_of
+from folkmoot.primitives.base.lease_claim import LeaseClaim
+from folkmoot.primitives.coordination.election_machine import ElectionMachine
+from folkmoot.primitives.coordination.registry import Registration
+from folkmoot.primitives.coordination.registry_machine import RegistryMachine
+from folkmoot.primitives.locking.semaphore import Semaphore
+from folkmoot.primitives.messaging.queue import Task, failure
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+
+__all__ = [
+    "LEASE_TTL_MAX_MS",
+    "LEASE_TTL_MIN_MS",
+    "NEEDS_UPGRADE",
+    "DetachedGrant",
+    "DetachedRegistration",
+    "DetachedTask",
+    "DetachedTerm",
+    "detach",
+    "detach_registration",
+    "grant_by_id",
+    "is_loss",
+    "lease_by_id",
+    "revoke_nowait",
+]
+
+_PREFIX = "grant-"
+_CHECKSUM_BYTES = 4
+_RETRY_DELAY_S = 1.0
+_NOT_HELD = "the grant has expired, was released or broken, or belongs to another identity"
+
+
+class _Record(NamedTuple):
+    """What an ID holds. Gateways of different releases share it, so only append fields."""
+
+    type_name: str
+    name: str
+    lease_id: str
+    ttl_ms: int
+    """The default renewal if the grant owns its lease, otherwise 0."""
+    resource_id: int = 0
+    token: int = 0
+    request: int = 0
+    attempt: int = 0
+    permits: int = 0
+    """Callers share a client's handles, so one without a size could decide that of a semaphore."""
+    codec: str = ""
+    service: str = ""
+    address: str = ""
+
+    @property
+    def is_well_formed(self) -> bool:
+        return (
+            tuple(map(type, self)) == _SHAPE
+            and self.type_name in _CLASSES
+            and all(0 <= one < 1 << 63 for one in self if isinstance(one, int))
+        )
+
+    def encode(self) -> str:
+        data = msgpack.packb(self)
+        return _PREFIX + base64.urlsafe_b64encode(_checksum(data) + data).decode().rstrip("=")
+
+    @classmethod
+    def decode(cls, text: str) -> _Record:
+        """Raise NotHeld unless `encode` can have returned the text."""
+        with suppress(ValueError, TypeError):
+            raw = base64.urlsafe_b64decode(text.removeprefix(_PREFIX) + "==")
+            checksum, data = raw[:_CHECKSUM_BYTES], raw[_CHECKSUM_BYTES:]
+            if checksum == _checksum(data):
+                record = cls(*msgpack.unpackb(data)[: len(cls._fields)])
+                if record.is_well_formed:
+                    return record
+        raise NotHeld("this is not the ID of a grant: pass the whole `id` that came with it")
+
+
+_SHAPE = tuple(map(type, _Record("", "", "", 0)))
+
+
+def _checksum(data: bytes) -> bytes:
+    return zlib.crc32(data).to_bytes(_CHECKSUM_BYTES)
+
+
+class DetachedGrant:
+    """A lock or permits. Each operation raises NotHeld if the grant has ended."""
+
+    def __init__(self, cluster: Cluster, lease: Lease, record: _Record) -> None:
+        self.lease = lease
+        self._cluster = cluster
+        self._record = record
+
+    @property
+    def id(self) -> str:
+        """The secret that `grant_by_id` takes. It contains the ID of the lease."""
+        return self._record.encode()
+
+    @property
+    def ttl(self) -> float | None:
+        """The seconds that it was requested for, or None if it does not own its lease."""
+        return self._record.ttl_ms / 1000 or None
+
+    async def renew(self, ttl: float | None) -> None:
+        """Renew the lease, only if the grant is still held."""
+        state = state_of(self.lease, self._cluster.client)
+        with _losses():
+            await self._confirm()
+            sent_at = state.client.now()
+            terms = await state.client.directory.command(
+                Directory.renew_lease,
+                None if ttl is None else math.ceil(ttl * 1000),
+                fence=state.scope(self._fence),
+            )
+        state.learn(sent_at, *terms)
+
+    async def release(self) -> None:
+        """End the grant. A queue item is put back without counting the attempt."""
+        if self.ttl is None:
+            await self._finish(HeldMachine.release, self._record.token)
+        else:
+            with _losses():
+                await self._cluster.client.directory.command(
+                    Directory.close_lease, fence=self._fence, lease=self.lease
+                )
+
+    def finished(self) -> None:
+        """End the lease that it owns, now that a command has ended the grant."""
+        if self.ttl is not None:
+            revoke_nowait(self._cluster, self.lease)
+
+    @property
+    def _fence(self) -> tuple[int, int] | None:
+        return (self._record.resource_id, self._record.token) if self._record.token else None
+
+    @property
+    def _resource(self) -> ResourceHandle:
+        record = self._record
+        config = Semaphore.configuration(record.permits) if record.permits else None
+        return self._cluster.client.resource(record.name, record.type_name, config=config)
+
+    async def _confirm(self) -> None:
+        """Raise NotHeld for a loss that the fence does not show."""
+
+    async def _command(self, operation: Callable[..., Any], *args: object) -> Any:
+        with _losses():
+            return await self._resource.command(
+                operation, *args, fence=self._fence, lease=self.lease
+            )
+
+    async def _finish(self, operation: Callable[..., Any], *args: object) -> None:
+        if await self._command(operation, *args) is False:
+            raise NotHeld(_NOT_HELD)
+        self.finished()
+
+
+class DetachedTerm(DetachedGrant):
+    """A leadership."""
+
+    async def proclaim(self, value: object) -> int:
+        """Publish a new value for the leader. Return the revision."""
+        codec: Any = self._record.codec or None
+        election = self._cluster.election(self._record.name, codec=codec)
+        data = b"" if value is None else election._values.encode("", value)  # noqa: SLF001
+        revision: int = await self._command(ElectionMachine.proclaim, self._record.token, data)
+        return revision
+
+    async def _confirm(self) -> None:
+        # A term has no TTL to add to. The command only fails if the leader was asked to step down.
+        await self._command(HeldMachine.folkmoot_add_ttl, self._record.token, 1)
+
+
+class DetachedTask(DetachedGrant):
+    """A queue item."""
+
+    @property
+    def token(self) -> int:
+        """The fencing token of this delivery."""
+        return self._record.token
+
+    async def acknowledge(self) -> None:
+        """Remove the item from its queue."""
+        await self._finish(QueueMachine.ack, self.token)
+
+    def acknowledgement(self) -> Callable[[], Coroutine[Any, Any, None]]:
+        """Return the operation for `Transaction.do()`. Call `finished()` after the commit."""
+        return partial(self._resource.command, QueueMachine.ack, self.token, lease=self.lease)
+
+    async def fail(self, *, delay: float | None, is_hopeless: bool, reason: str) -> None:
+        """Retry the item later, or dead-letter it, like `Task.fail()`."""
+        outcome = failure(self._record.attempt, _RETRY_DELAY_S, delay, is_hopeless, reason)
+        await self._finish(QueueMachine.nack, self.token, *outcome.args)
+
+    async def release(self) -> None:
+        """Put the item back without counting the attempt."""
+        await self._finish(QueueMachine.withdraw, self._record.request)
+
+
+class DetachedRegistration(DetachedGrant):
+    """A service instance. It has no token: the name of its entry is unique to the lease."""
+
+    async def set_healthy(self, is_healthy: bool) -> None:
+        """Set the instance's health."""
+        with _losses():
+            await self._entry().set_healthy(is_healthy)
+
+    async def release(self) -> None:
+        """Deregister the instance."""
+        await self._finish(RegistryMachine.leave, self._entry().name)
+
+    async def _confirm(self) -> None:
+        found, _ = await self._resource.query(RegistryMachine.entry, self._entry().name)
+        if found is None:
+            raise NotHeld(_NOT_HELD)
+
+    def _entry(self) -> Registration:
+        registry = self._cluster.registry(self._record.name)
+        return registry.register(self._record.service, self._record.address, lease=self.lease)
+
+
+_CLASSES: dict[str, type[DetachedGrant]] = {
+    "lock": DetachedGrant,
+    "semaphore": DetachedGrant,
+    "election": DetachedTerm,
+    "queue": DetachedTask,
+    "registry": DetachedRegistration,
+}
+
+
+def detach(
+    cluster: Cluster,
+    grant: Grant,
+    lease: Lease,
+    ttl: float | None,
+    *,
+    permits: int = 0,
+    codec: str | None = None,
+) -> DetachedGrant:
+    """Make the client forget a lease's grant, which stays held. With `ttl`, it owns the lease."""
+    claim = claim_of(grant)
+    assert isinstance(claim, LeaseClaim), f"{grant!r} does not belong to a lease"
+    claim.apply(Input.RETURN_APPLIED)  # ends it here, and sends nothing
+    record = _Record(
+        *(claim.resource.type_name, claim.resource.name, lease.id, _milliseconds(ttl)),
+        *(claim.fence[0], claim.token, claim.key),
+        attempt=grant.attempt if isinstance(grant, Task) else 0,
+        permits=permits,
+        codec=codec or "",
+    )
+    return _CLASSES[record.type_name](cluster, lease, record)
+
+
+def detach_registration(
+    cluster: Cluster, name: str, service: str, address: str, lease: Lease, ttl: float | None
+) -> DetachedGrant:
+    """Return the grant for an instance that a lease has registered in the registry `name`."""
+    record = _Record(
+        "registry", name, lease.id, _milliseconds(ttl), service=service, address=address
+    )
+    return DetachedRegistration(cluster, lease, record)
+
+
+async def grant_by_id(cluster: Cluster, grant_id: str) -> DetachedGrant:
+    """Return a grant without asking whether it is held. Raises NotHeld for a malformed ID."""
+    record = _Record.decode(grant_id)
+    try:
+        lease = await lease_by_id(cluster, record.lease_id)
+    except UsageError as error:
+        if type(error) is not UsageError:  # the client is closed
+            raise
+        raise NotHeld(_NOT_HELD) from None
+    return _CLASSES[record.type_name](cluster, lease, record)
+
+
+async def lease_by_id(cluster: Cluster, lease_id: str) -> Lease:
+    """Return a lease without the log entry by which `find_lease()` asks whether it lives."""
+    lease = Lease(cluster.client, lease_id)
+    await require_leases(cluster.client, Deadline(cluster.client.default_timeout_s))
+    return lease
+
+
+def revoke_nowait(cluster: Cluster, lease: Lease) -> None:
+    """Revoke a lease after the commands issued so far. If that fails, it expires."""
+    client = cluster.client
+    scope = state_of(lease, client).scope()
+    Undo(client.directory, Directory.close_lease.__name__, (), scope).issue()
+
+
+def is_loss(error: BaseException) -> bool:
+    """Whether the error of a command on a grant means that the caller does not hold it."""
+    if isinstance(error, PermissionDenied):
+        return not error.data  # a missing right has data, and a lease of another identity has none
+    return isinstance(error, NotHeld | Fenced | LeaseLost | ResourceDeleted | ResourceTypeError)
+
+
+@contextmanager
+def _losses() -> Iterator[None]:
+    try:
+        yield
+    except Exception as error:
+        if is_loss(error):
+            raise NotHeld(_NOT_HELD) from error
+        raise
+
+
+def _milliseconds(ttl: float | None) -> int:
+    return 0 if ttl is None else math.ceil(ttl * 1000)
