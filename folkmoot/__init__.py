@@ -101,6 +101,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives.coordination.barrier import Barrier
     from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
     from folkmoot.primitives.coordination.election import (
+        Campaign,
         Candidate,
         CandidateJoined,
         CandidateLeft,
@@ -149,6 +150,7 @@ __all__ = [
     "BarrierBroken",
     "Between",
     "Callback",
+    "Campaign",
     "Candidate",
     "CandidateJoined",
     "CandidateLeft",
@@ -296,6 +298,7 @@ _HOMES = {
     "BarrierBroken": "folkmoot.core.errors",
     "Between": "folkmoot.core.state.signature",
     "Callback": "folkmoot.primitives.watching.callbacks",
+    "Campaign": "folkmoot.primitives.coordination.election",
     "Candidate": "folkmoot.primitives.coordination.election",
     "CandidateJoined": "folkmoot.primitives.coordination.election",
     "CandidateLeft": "folkmoot.primitives.coordination.election",

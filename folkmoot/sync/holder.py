@@ -55,6 +55,10 @@ class Holder:
         if (block := self.block) is not None:
             self.process.blocks.leave(block)
 
+    def detach(self) -> None:
+        """Declare that no thread works under the grant, so the program's exit need not wait."""
+        _HOLDERS.discard(self)
+
     def cancel(self) -> None:
         """Report the loss, and interrupt the calls inside the block. In the event loop."""
         self.lost.set()

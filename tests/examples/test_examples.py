@@ -90,6 +90,8 @@ def check_one_at_a_time(lines: list[str]) -> None:
 
 def test_no_example_goes_untested() -> None:
     elsewhere = {
+        "lock_for_task",
+        "primary",
         "restart",
         "celery_app",
         "django_site",

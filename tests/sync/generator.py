@@ -57,6 +57,7 @@ HOMES = {
     **dict.fromkeys(["Callback", "Watchable"], "folkmoot.sync.callbacks"),
     "Proxy": "folkmoot.sync.proxy",
     "Lease": "folkmoot.sync.lease",
+    "Campaign": "folkmoot.sync.campaign",
     "ResourceHandle": "folkmoot.sync.resource",
     "HandOver": "folkmoot.sync.hand_over",
     "Transaction": "folkmoot.sync.transaction",
@@ -89,6 +90,9 @@ BY_HAND = {
         lead = call_under(self._cluster, function, Term)
         how: Any = {"value": value, "priority": priority}
         return self._run(lambda: self._async.run(lead, **how, lease=async_lease(lease)))
+    """,
+    "Election.campaign": """
+        return Campaign(self, value, priority, lease, (on_elected, on_lost))
     """,
     "Held.release": """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)

@@ -20,9 +20,11 @@ The machine behind it is in `election_machine.py`.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 import attrs
 
@@ -51,6 +53,7 @@ from folkmoot.primitives.base.lease import Lease, lease_request, wait_until_rene
 from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.coordination._candidacy import Candidacy
 from folkmoot.primitives.coordination.election_machine import (
     CANDIDATES,
     ElectionMachine,
@@ -59,8 +62,9 @@ from folkmoot.primitives.coordination.election_machine import (
     Waiting,
 )
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
-from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.callbacks import Watchable, check_callback
 from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.transport.backend import IN_CALLBACK
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -205,10 +209,125 @@ class Term(Grant, Generic[V]):
 
 @instead(
     {
+        "with": "async with election.campaign() as candidate:",
+        "await": "await campaign.wait_elected()",
+    }
+)
+class Campaign(Generic[V]):
+    """A candidate that runs in the background, returned by `Election.campaign()`.
+
+    `async with campaign` starts it and closes it. It rejoins the election after each loss.
+    """
+
+    def __init__(
+        self,
+        election: Election[V],
+        candidacy: Candidacy[Term[V]],
+        on_elected: Callable[[Term[V]], object] | None,
+        on_lost: Callable[[Term[V]], object] | None,
+    ) -> None:
+        self._election, self._candidacy = election, candidacy
+        self._functions = _awaiting(on_elected), _awaiting(on_lost)
+        self._is_started = False
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether it leads. Does no I/O, and is as reliable as `term.check()`, in any thread."""
+        if not self._is_started and not self._candidacy.is_closed:
+            raise UsageError(f"{self!r} is not started: use `async with`, or await start()")
+        term = self._candidacy.term
+        return term is not None and term.held
+
+    @property
+    def term(self) -> Term[V]:
+        """The current term, or else the latest one, whose fenced writes are rejected.
+
+        Raises:
+            NotHeld: It has never been elected.
+        """
+        if (term := self._candidacy.term) is None:
+            raise self._candidacy.never_elected()
+        return term
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that ended the campaign, such as `LeaseLost` or `ResourceDeleted`."""
+        return self._candidacy.error
+
+    async def start(self) -> None:
+        """Become a candidate, without waiting for the cluster. Idempotent."""
+        if not self._is_started:
+            self._candidacy.client.start_task(self._run)
+            self._is_started = True
+
+    async def wait_elected(self, *, timeout: Duration | None = None) -> Term[V]:
+        """Start the campaign if necessary, and wait until it leads.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The current term.
+
+        Raises:
+            ElectionTimeout: The timeout expired. The campaign continues.
+            ClosedError: The campaign is closed. If an error ended it, that is raised instead.
+        """
+        await self.start()
+        return await self._candidacy.wait_elected(timeout)
+
+    async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
+        """Ask the cluster for the current leader. Returns `None` if there is none.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._election.leader(**options)
+
+    async def resign(self) -> None:
+        """End the current term, if any, and rejoin the queue. Waits for the functions to return."""
+        await self._candidacy.resign()
+
+    async def close(self) -> None:
+        """Resign and leave the election. Waits for the functions to return. Idempotent.
+
+        If the caller is cancelled, that still happens in the background.
+        """
+        await self._candidacy.close()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        await self.close()
+
+    async def _run(self) -> None:
+        IN_CALLBACK.set(True)
+        self._candidacy.calls.begin()
+        await self._candidacy.run(*self._functions)
+
+    def __repr__(self) -> str:
+        return f"<Campaign in {self._election!r}>"
+
+
+def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Awaitable[None]]:
+    """Return an async function that calls a regular or async one, if there is one."""
+    if function is not None:
+        check_callback(function)
+
+    async def call(term: object) -> None:
+        if function is not None and inspect.isawaitable(result := function(term)):
+            await result
+
+    return call
+
+
+@instead(
+    {
         "with": "async with election.lead() as term:",
         "async with": "async with election.lead() as term:",
         "await": "async with election.lead() as term:",
-        "campaign": "async with election.lead() as term:",
         "is_leader": "term.held",
         "release": "await term.resign()",
     }
@@ -353,6 +472,40 @@ class Election(Proxy, Watchable, Generic[V]):
                         await wait_until_renewed(self._client, lease)
                 elif not isinstance(error, LeadershipLost):  # an evicted candidate rejoins at once
                     await retry.after(error)
+
+    def campaign(
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        lease: Lease | None = None,
+        on_elected: Callable[[Term[V]], object] | None = None,
+        on_lost: Callable[[Term[V]], object] | None = None,
+    ) -> Campaign[V]:
+        """Create a candidate that runs beside the application, and rejoins after each loss.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            lease: Lead for this lease instead of the session. The campaign does not renew it.
+            on_elected: Called with each new `Term`, and may run for all of it. When the term ends,
+                the function is cancelled. If it raises, the error is logged and the candidate
+                resigns.
+            on_lost: Called with each `Term` that has ended, after `on_elected` has returned.
+
+        Returns:
+            The campaign, not yet started. Use it in an `async with` block, or call `start()`.
+        """
+        return Campaign(self, self._candidacy(value, priority, lease), on_elected, on_lost)
+
+    def _candidacy(self, value: V | None, priority: int, lease: Lease | None) -> Candidacy[Term[V]]:
+        """Check the arguments of a campaign, and return its loop."""
+        integer(priority, "priority")
+        lease_request(self._client, lease, is_exclusive=True)
+        _encode(self._values, value)
+        self._resource.target.codec.pending = None  # it is not sent yet
+        acquire = partial(self.acquire, value=value, priority=priority, lease=lease)
+        return Candidacy(self._resource, f"the campaign in {self!r}", acquire, lease)
 
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
         """Return the current leader, or `None` if there is none.

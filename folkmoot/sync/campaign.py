@@ -1,0 +1,273 @@
+"""Campaigns for threads. Each runs in its own daemon thread, or greenlet under gevent."""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, NoReturn, Self, TypeVar, Unpack
+
+import anyio
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.coordination import election
+from folkmoot.primitives.coordination._candidacy import Candidacy
+from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.sync import inheritance, thread
+from folkmoot.sync.grant import Term, finished_answer
+from folkmoot.sync.host_detection import detect_host
+from folkmoot.sync.lease import Lease, async_lease
+from folkmoot.sync.preloading import after_uwsgi_fork, is_server_master
+from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.statement import unless_left, watched
+
+V = TypeVar("V")
+Function = Callable[[Term[Any]], object]
+
+_DEFERRED = (
+    "%r starts only when process %d first uses a cluster, because gevent has yet to patch it: "
+    "call gevent.monkey.patch_all() at the top of the application to start it at once"
+)
+
+
+class _Candidate(Generic[V]):
+    """A campaign in one process. The application's functions run in its thread."""
+
+    def __init__(
+        self,
+        cluster: ClusterBase,
+        candidacy: Candidacy[election.Term[V]],
+        functions: tuple[Function | None, Function | None],
+    ) -> None:
+        self.process = thread.this_process()
+        self.candidacy = candidacy
+        self.term: Term[V] | None = None
+        self._cluster = cluster
+        self._on_elected, self._on_lost = functions
+
+    def start(self) -> None:
+        # After a fork, the first call has yet to find out whether this process uses greenlets.
+        host = self.process.host if self.process.thread else detect_host()
+        host.starter(self._run, "folkmoot.sync campaign")()
+
+    def _run(self) -> None:
+        candidacy = self.candidacy
+        candidacy.calls.begin()
+        try:
+            with suppress(ClosedError):
+                self._cluster.run(lambda: candidacy.run(self._lead, self._lost))
+        except Exception as error:  # noqa: BLE001 - the cluster did not start
+            candidacy.error = error
+            loggers.client.error("%s has ended: %s", candidacy.title, error)
+        finally:
+            candidacy.is_closed = True
+
+    async def _lead(self, counterpart: election.Term[V]) -> None:
+        term = self.term = Term(self._cluster, counterpart)
+        call, holder = thread.present_call(), term._body  # noqa: SLF001 - it guards the term
+
+        def work(function: Function) -> None:
+            try:
+                term._entered = holder.enter()  # noqa: SLF001
+                finished_answer(function, function(term))
+            finally:
+                holder.leave()
+
+        try:
+            if self._on_elected is not None and not thread.is_left_behind(call.caller):
+                await call.call_back(partial(work, self._on_elected), holder.cancel)
+            holder.detach()
+            await anyio.sleep_forever()
+        finally:
+            holder.detach()
+            holder.lost.set()
+
+    async def _lost(self, _: object) -> None:
+        term, function = self.term, self._on_lost
+        if function is not None and term is not None:
+            call = thread.present_call()
+            await call.call_back(lambda: finished_answer(function, function(term)), lambda: None)
+
+
+@instead(
+    {"async with": "with election.campaign() as candidate:", "await": "campaign.wait_elected()"}
+)
+class Campaign(Generic[V]):
+    """A candidate that runs in the background, returned by `Election.campaign()`.
+
+    It is safe to create at import time. Each process becomes a separate candidate when it first
+    uses the campaign, or calls `start()`. The master of gunicorn or uWSGI is never a candidate.
+    """
+
+    def __init__(
+        self,
+        proxy: Proxy[election.Election[V]],
+        value: V | None,
+        priority: int,
+        lease: Lease | None,
+        functions: tuple[Function | None, Function | None],
+    ) -> None:
+        for function in functions:
+            if function is not None:
+                check_callback(function)
+            if inspect.iscoroutinefunction(function):
+                raise UsageError(f"{function!r} is async: folkmoot.sync needs a regular function")
+        self._proxy, self._cluster = proxy, proxy._cluster  # noqa: SLF001 - of the same package
+        self._options, self._lease, self._functions = (value, priority), lease, functions
+        self._creator = thread.this_process()
+        self._candidates: dict[object, _Candidate[V]] = {}
+        """By process. A child keeps those of its parent, and never touches them."""
+        self._is_closed = False
+        self._unstarted = self._new_candidacy()  # checks the arguments
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this process leads. Does no I/O, and is as reliable as `term.check()`."""
+        candidate = self._here()
+        return candidate is not None and candidate.term is not None and candidate.term.held
+
+    @property
+    def term(self) -> Term[V]:
+        """The current term, or else the latest one, whose fenced writes are rejected.
+
+        Raises:
+            NotHeld: This process has never been elected.
+        """
+        candidate = self._here()
+        if candidate is None or candidate.term is None:
+            raise self._unstarted.never_elected()
+        return candidate.term
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that ended the campaign, such as `LeaseLost` or `ResourceDeleted`."""
+        candidate = self._candidates.get(thread.this_process())
+        return None if candidate is None else candidate.candidacy.error
+
+    def start(self) -> None:
+        """Make this process a candidate, without waiting. Idempotent.
+
+        In the master of gunicorn or uWSGI, it makes each worker a candidate instead.
+        """
+        if self._here() is None and not self._is_closed and self not in inheritance.RUNNING:
+            inheritance.watch_forks(run_last=True)
+            after_uwsgi_fork(partial(self._after_fork, can_start=True))
+            inheritance.RUNNING[self] = None
+
+    def wait_elected(self, *, timeout: Duration | None = None) -> Term[V]:
+        """Wait until this process leads.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The current term.
+
+        Raises:
+            ElectionTimeout: The timeout expired. The campaign continues.
+            ClosedError: The campaign is closed. If an error ended it, that is raised instead.
+            UsageError: This is the master of a web server.
+        """
+        candidate = self._here()
+        if candidate is None:
+            if self._is_closed:
+                raise ClosedError(f"{self._unstarted.title} is closed: start a new one")
+            raise UsageError(f"{self!r} never elects a web server's master: wait in a worker")
+
+        async def wait() -> Term[V]:
+            await candidate.candidacy.wait_elected(timeout)
+            assert candidate.term is not None, f"{self!r} was elected without a term"
+            return candidate.term
+
+        return self._cluster.run(wait)
+
+    def leader(self, **options: Unpack[ReadOptions]) -> election.Leader[V] | None:
+        """Ask the cluster for the current leader. Returns `None` if there is none.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        self._here()
+        return self._cluster.run(lambda: self._proxy._async.leader(**options))  # noqa: SLF001
+
+    def resign(self) -> None:
+        """End the current term, if any, and rejoin the queue. Waits for the functions to return."""
+        if (candidate := self._candidates.get(thread.this_process())) is not None:
+            self._cluster.clean_up(candidate.candidacy.resign)
+
+    def close(self) -> None:
+        """Resign and leave the election. Waits for the functions to return. Idempotent."""
+        if (candidate := self._stop()) is not None and not self._has_ended(candidate):
+            with suppress(ClosedError):
+                self._cluster.clean_up(candidate.candidacy.close)
+
+    def __enter__(self) -> Self:
+        unless_left(self).append(self._stop)
+        self.start()
+        return self
+
+    @watched
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self.close()
+
+    def _has_ended(self, candidate: _Candidate[V]) -> bool:
+        return candidate.candidacy.error is not None or self._cluster.session().is_closed
+
+    def _stop(self) -> _Candidate[V] | None:
+        self._is_closed = True
+        inheritance.RUNNING.pop(self, None)
+        candidate = self._candidates.get(thread.this_process())
+        if candidate is not None:
+            candidate.candidacy.is_closed = True  # its thread may not have started the loop yet
+
+            async def stop() -> None:
+                candidate.candidacy.stop()
+
+            thread.run_later(stop)
+        return candidate
+
+    def _here(self) -> _Candidate[V] | None:
+        """Return this process's candidate, and start it if this is the first use."""
+        process = thread.this_process()
+        candidate = self._candidates.get(process)
+        if candidate is not None or self._is_closed or is_server_master():
+            return candidate
+        if self._lease is not None and process is not self._creator:
+            raise UsageError(
+                f"{self!r} has a lease, which is one holder, so process {os.getpid()} would lead "
+                "together with its parent and siblings: create a lease and a campaign in each"
+            )
+        new = _Candidate(self._cluster, self._new_candidacy(), self._functions)
+        candidate = self._candidates.setdefault(process, new)  # another thread may be first
+        if candidate is new:
+            inheritance.RUNNING.pop(
+                self, None
+            )  # a worker's own children do not start by themselves
+            new.start()
+        return candidate
+
+    def _new_candidacy(self) -> Candidacy[election.Term[V]]:
+        counterpart, lease = self._proxy._async, async_lease(self._lease)  # noqa: SLF001
+        return self._cluster.make(lambda: counterpart._candidacy(*self._options, lease))  # noqa: SLF001
+
+    def _after_fork(self, *, can_start: bool) -> None:
+        if not can_start:
+            loggers.client.warning(_DEFERRED, self, os.getpid(), extra={"folkmoot_event": "fork"})
+            return
+        try:
+            self._here()
+        except UsageError as error:
+            inheritance.RUNNING.pop(self, None)
+            loggers.client.error("%r cannot start: %s", self, error)
+
+    def __reduce__(self) -> NoReturn:
+        raise UsageError(f"{self!r} cannot be pickled: call campaign() in each process")
+
+    def __repr__(self) -> str:
+        return f"<Campaign in {self._proxy!r}>"
