@@ -71,6 +71,7 @@ from folkmoot.primitives.values.encoding import Codec, CodecName
 from folkmoot.primitives.watching.subscription import BUFFER_MESSAGES
 from folkmoot.primitives.watching.watch import BUFFER_EVENTS
 from folkmoot.sync.callbacks import Callback, Watchable
+from folkmoot.sync.campaign import Campaign
 from folkmoot.sync.grant import (
     Entered,
     Firing,
@@ -1482,7 +1483,6 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         "with": "with election.lead() as term:",
         "async with": "with election.lead() as term:",
         "await": "with election.lead() as term:",
-        "campaign": "with election.lead() as term:",
         "is_leader": "term.held",
         "release": "term.resign()",
     }
@@ -1601,6 +1601,31 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         lead = call_under(self._cluster, function, Term)
         how: Any = {"value": value, "priority": priority}
         return self._run(lambda: self._async.run(lead, **how, lease=async_lease(lease)))
+
+    def campaign(
+        self,
+        *,
+        value: V | None = None,
+        priority: int = 0,
+        lease: Lease | None = None,
+        on_elected: Callable[[Term[V]], object] | None = None,
+        on_lost: Callable[[Term[V]], object] | None = None,
+    ) -> Campaign[V]:
+        """Create a candidate that runs beside the application, and rejoins after each loss.
+
+        Args:
+            value: A value that other clients can read, such as this candidate's address.
+            priority: Higher priorities are elected first. A candidate never displaces the leader.
+            lease: Lead for this lease instead of the session. The campaign does not renew it.
+            on_elected: Called with each new `Term`, and may run for all of it. When the term ends,
+                the grant's `lost` event is set. If it raises, the error is logged and the candidate
+                resigns.
+            on_lost: Called with each `Term` that has ended, after `on_elected` has returned.
+
+        Returns:
+            The campaign, not yet started. Use it in a `with` block, or call `start()`.
+        """
+        return Campaign(self, value, priority, lease, (on_elected, on_lost))
 
     def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
         """Return the current leader, or `None` if there is none.
