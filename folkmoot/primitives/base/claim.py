@@ -97,6 +97,8 @@ class Claim(Request):
     key: int
     call: Call[Any] | None
     timed: TimedWait | None = None
+    on_final: Callable[[], None] | None = None
+    """Called in the event loop when it has ended for any reason, including its release."""
     scope: LeaseScope | None = None
     """For a claim of a lease: what each command on the grant must pass as its fence."""
 
@@ -237,6 +239,8 @@ class Claim(Request):
         if state in FINAL:
             if before not in FINAL:
                 self._unregister()
+                if self.on_final is not None:
+                    self.on_final()
         elif state is State.REVOKED and self.owner is None:
             self.apply(Input.GIVE_UP)  # there is no block to wait for
 
