@@ -13,6 +13,7 @@ import attrs
 from folkmoot.core.errors import UsageError
 from folkmoot.history.calls import FENCED, Call, Resource
 from folkmoot.history.models import MODELS
+from folkmoot.history.models.commands import check_commands
 from folkmoot.history.models.part import Part, becomes
 from folkmoot.history.reading import MALFORMED, History
 from folkmoot.history.search import Operation, Result, Verdict, search
@@ -108,7 +109,7 @@ def check(
         The verdict, findings and counts.
 
     Raises:
-        UsageError: A recorded argument or result is malformed.
+        UsageError: A recorded argument or result is malformed, or a command is unknown.
     """
     report, done = Report(), 0
     for resource in history.resources:
@@ -152,6 +153,8 @@ def _check(
 ) -> None:
     tally = report.tallies.setdefault(resource.type_name, Tally())
     model, used = MODELS.get(resource.type_name), set[str]()
+    if model:
+        check_commands(resource)
     for part in model(resource) if model else ():
         result = search(
             part.starts, part.operations, in_log_order=in_log_order, should_stop=should_stop

@@ -12,8 +12,10 @@ from typing import Any
 
 import pytest
 
+from folkmoot.core.errors import UsageError
 from folkmoot.history.checking import check
 from folkmoot.history.models import MODELS
+from folkmoot.history.models.commands import COMMANDS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.primitives.base.grant_queue import GrantQueue
@@ -86,6 +88,20 @@ def test_no_command_is_forgotten(kind: str) -> None:
     for name, method in inspect.getmembers(MACHINES[kind]):
         if getattr(method, "folkmoot_operation", "") == "command":
             assert f'"{name}"' in source or {name, f"{kind}.{name}"} & IGNORED, name
+
+
+@pytest.mark.parametrize("kind", MACHINES)
+def test_a_model_lists_the_commands_of_its_machine(kind):
+    assert COMMANDS[kind] == MACHINES[kind].commands.keys(), "see docs/internals/adding.md"
+
+
+@pytest.mark.parametrize("kind", MACHINES)
+@pytest.mark.parametrize("outcome", ["5", "?"])
+def test_an_unknown_command_is_an_error(kind, outcome, tmp_path):
+    path = tmp_path / "history"
+    path.write_text(told(f"{kind}: story\na: rename('a', 'b') -> {outcome}"))
+    with pytest.raises(UsageError, match="unknown command 'rename'"):
+        check(read([path]))
 
 
 @pytest.mark.parametrize("kind", sorted(MACHINES.keys() - {"set", "value", "multi_map"}))

@@ -14,6 +14,8 @@
     restart                    from a snapshot on, or from the items that live
     items                      tells the items that live: {index: ordinals}
     # anything                 a remark
+
+Every script ends with an implicit `restart`.
 """
 
 import ast
@@ -65,6 +67,7 @@ def play(kind: type[Machine], script: str) -> str:
             + (" kept" if event.keep else "")
             for event in harness.take()
         ]
+    harness.restart()  # raises unless the restored state is the same
     return "\n".join(out) + "\n"
 
 

@@ -36,11 +36,9 @@ BATCH_ENTRIES, BATCH_BYTES = 2000, 1 << 20
 EXPIRY = ("ttl", "expires_at")
 
 
-class MapAdapter(Adapter):
-    """A map."""
+class StoredAsMap(Adapter):
+    """The operations that all these types share. Add new ones to `MapAdapter` instead."""
 
-    type_name = "map"
-    usage = "`get NAME KEY`, `set NAME KEY VALUE` or `del NAME KEY`"
     optional_fields: ClassVar[tuple[str, ...]] = EXPIRY
 
     @property
@@ -126,6 +124,13 @@ class MapAdapter(Adapter):
         return {"added": revision is not None}
 
 
+class MapAdapter(StoredAsMap):
+    """A map."""
+
+    type_name = "map"
+    usage = "`get NAME KEY`, `set NAME KEY VALUE` or `del NAME KEY`"
+
+
 class SortedMapAdapter(MapAdapter):
     """A sorted map."""
 
@@ -156,7 +161,7 @@ class CounterMapAdapter(MapAdapter):
         return {"value": await counts.add(key, integer_in(data), timeout=self.timeout_s)}
 
 
-class ValueAdapter(MapAdapter):
+class ValueAdapter(StoredAsMap):
     """A value: a map with the single key ""."""
 
     type_name = "value"
@@ -191,7 +196,7 @@ class ValueAdapter(MapAdapter):
         return key
 
 
-class SetAdapter(MapAdapter):
+class SetAdapter(StoredAsMap):
     """A set: the keys are the elements."""
 
     type_name = "set"
@@ -216,7 +221,7 @@ class SetAdapter(MapAdapter):
         return await self._create(key, b"", flags)
 
 
-class MultiMapAdapter(MapAdapter):
+class MultiMapAdapter(StoredAsMap):
     """A multimap: a stored key is the user's key, a NUL and a digest of the value."""
 
     type_name = "multi_map"
@@ -290,7 +295,7 @@ class MultiMapAdapter(MapAdapter):
         return f"{key}\0{digest}", data
 
 
-class TreeAdapter(MapAdapter):
+class TreeAdapter(StoredAsMap):
     """A tree: the keys are paths, and every node has a parent."""
 
     type_name = "tree"

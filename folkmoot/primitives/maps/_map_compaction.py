@@ -9,6 +9,8 @@ An entry owns items, each with an ordinal:
     touch with a ttl        0: the expiry
     subscribe               0: the subscription
 
+Any other command that retains an item must restate its entry as one of these.
+
 The expiry is an item of its own because it may outlive its value, and come back before it:
 
     1. set k=1 with a ttl, at 5: owns the value (0) and the expiry (1).
@@ -20,6 +22,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
+
+from folkmoot.core.errors import UsageError
 
 Expiry = tuple[int, int, int]
 """The deadline (log time in ms, or WALL + Unix time), and the owner: index and ordinal."""
@@ -67,6 +71,11 @@ def living(name: str, args: list[Any], ordinals: Sequence[int]) -> list[Any]:
     """Return what lives of an entry that sets keys, as the arguments of KEPT."""
     if name == KEPT:
         count, ttl, parts = args
+    elif name not in SETS and name != "set_many":
+        raise UsageError(
+            f"an entry was retained as {name!r}, which a map cannot restore: after storing a "
+            'value, the command must call context.restate("set", key, value, ttl)'
+        )
     else:
         items, *rest = args if name == "set_many" else ({args[0]: args[1]}, *args[2:])
         count, ttl = len(items), rest[0] if rest else FOREVER

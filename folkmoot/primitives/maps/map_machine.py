@@ -68,6 +68,7 @@ from folkmoot.primitives.maps._expiry import (
 )
 from folkmoot.primitives.maps._map_compaction import (
     FOREVER,
+    KEPT,
     SETS,
     Expiry,
     living,
@@ -103,6 +104,11 @@ EVENTS_MAX = 50_000
 """What one entry tells all sessions: some 50 ms. A clear of more is told as one event, too."""
 WATCHERS_LISTED_MAX = 1000
 """`describe` lists so many, and says how many there are."""
+_INHERITED_COMMANDS = SETS | {
+    *("set_many", "check", "touch", "delete", "pop", "delete_prefix", "clear"),
+    *("subscribe", "unsubscribe"),
+}
+"""Every subclass was released with these commands. Do not add to them: see `folkmoot_adopts`."""
 
 
 class MapState(TypedDict):
@@ -147,6 +153,17 @@ class MapMachine(SubscribedMachine):
     keys_watched = None
     retention = Retention.ENTRIES
     is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
+    folkmoot_adopts: ClassVar[Set[str]] = frozenset()
+    """The map's newer commands that a subclass offers. Any other could break its invariants."""
+
+    def __init_subclass__(cls) -> None:
+        offered = _INHERITED_COMMANDS | cls.folkmoot_adopts
+        cls.commands = {
+            name: operation
+            for name, operation in {**MapMachine.commands, **cls.commands}.items()
+            if name in offered or operation is not MapMachine.commands.get(name)
+        }
+        super().__init_subclass__()
 
     def __init__(self, config: Mapping[str, object]) -> None:
         super().__init__(config)
@@ -554,6 +571,8 @@ class MapMachine(SubscribedMachine):
         elif name == "subscribe":
             self.restore_subscription(context, args)
         else:
+            if name not in (KEPT, "set_many") and not self.__module__.startswith("folkmoot."):
+                name = "set"  # an application's subclass has never needed to restate
             count, ttl, parts = living(name, args, ordinals)
             for position, key, value, expires in parts:
                 if value is not None:

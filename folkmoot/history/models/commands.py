@@ -1,0 +1,61 @@
+"""The commands that each model accounts for, with a rule or because they change nothing it keeps.
+
+Pure: no I/O, no clock, no randomness.
+
+A model that skipped any other command would miss its effect, and blame a correct cluster.
+"""
+
+from folkmoot.core.errors import UsageError
+from folkmoot.history.calls import DELETED, FENCED, Resource
+
+_WATCH = {"subscribe", "unsubscribe"}
+_GRANT = _WATCH | {"withdraw", "release", "extend", "folkmoot_add_ttl"}
+_NUMBER = _WATCH | {"add", "set", "compare_and_set", "wait_for", "withdraw", "folkmoot_configure"}
+_KEYS = _WATCH | {
+    *("set", "get_and_set", "create", "replace", "set_many", "touch", "check"),
+    *("delete", "pop", "delete_prefix", "clear"),
+}
+_GROUP = _KEYS | {"join", "leave", "send"}
+
+COMMANDS = {
+    "barrier": _WATCH | {"wait", "withdraw", "abort", "reset"},
+    "counter": _NUMBER,
+    "counter_map": _KEYS | {"add"},
+    "double_barrier": _WATCH | {"enter", "leave", "withdraw", "abandon"},
+    "election": _GRANT | {"campaign", "proclaim", "resign", "evict", "promote", "transfer"},
+    "group": _GROUP,
+    "id_generator": _NUMBER,
+    "latch": _WATCH | {"count_down", "wait", "withdraw", "reset"},
+    "list": _WATCH | {"insert", "set", "pop", "remove", "clear"},
+    "lock": _GRANT | {"acquire", "break_lock", "folkmoot_configure"},
+    "map": _KEYS,
+    "multi_map": _KEYS,
+    "queue": {
+        *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
+        *("limit", "folkmoot_configure"),
+    },
+    "rate_limiter": {"acquire", "refund", "folkmoot_configure"},
+    "read_write_lock": _GRANT | {"acquire", "downgrade", "evict"},
+    "registry": _GROUP,
+    "schedule": _GRANT | {"fire", "begin", "forget"},
+    "semaphore": _GRANT | {"acquire", "drain", "keep", "evict", "resize", "folkmoot_configure"},
+    "set": _KEYS,
+    "sorted_map": _KEYS | {"pop_end"},
+    "topic": {
+        *("publish", "consume", "resume", "acknowledge", "withdraw", "delete_cursor"),
+        *("folkmoot_configure", *_WATCH),
+    },
+    "tree": _KEYS | {"grow", "cut", "cut_leaf"},
+    "value": _KEYS,
+}
+
+
+def check_commands(resource: Resource) -> None:
+    """Raise UsageError if a command that the model does not know may have been applied."""
+    known = COMMANDS[resource.type_name] | {DELETED, FENCED}
+    for call in resource.calls:
+        if not (call.is_read or call.error or call.name in known):
+            raise UsageError(
+                f"{call.place}: {resource.type_name} {resource.name!r} has the unknown command "
+                f"{call.name!r}: check the history with the release that recorded it"
+            )
