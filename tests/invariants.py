@@ -52,6 +52,7 @@ from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
 from folkmoot.core.state.deadlock import BlockedTasks
 from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.core.state.fault_votes import Findings
+from folkmoot.core.state.leases import _SMALL, Lease, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.core.state.resource import UNTRACKED, Resource
@@ -175,6 +176,7 @@ HELD_BY = {
     "Waiters": "tests/primitives/data/test_counter_machine.py",
     # Of proxies.
     "Claim": "tests/primitives/base/test_guarded_grant.py",
+    "LeaseState": "tests/primitives/base/test_leases.py",
     "Watch": _WATCHES,
     "Subscription": "tests/primitives/messaging/test_topic.py",
     "_Race": "tests/testing/test_wait_any.py",
@@ -344,12 +346,13 @@ def _(it: Multiplexer) -> None:
     for resource in resources.values():
         for session_id in resource.sessions:
             assert sessions.holder(session_id).opened[resource.id] is resource
-    for session in [*sessions, *sessions.leaving.values()]:
+    owners = [*sessions, *sessions.leases, *sessions.leaving.values()]
+    for session in owners:
         for resource_id, resource in session.opened.items():
             assert resources[resource_id] is resource
             assert session.id in resource.sessions
     changes = it._changes
-    for session in [*sessions, *sessions.leaving.values()]:
+    for session in owners:
         key = RecordKind.SESSION, session.id
         assert session.touched != changes.period or changes._changed[key] is session
     for resource in resources.values():
@@ -405,9 +408,30 @@ def _(it: SessionTable) -> None:
         assert min(times[session.id]) <= it.expiry(session)
     assert it.kept.sessions == len(it)
     assert it.kept.size_bytes == sum(one.kept_bytes for one in it)
-    assert not it._sessions.keys() & it.leaving.keys()
+    assert it._owners == it._sessions | it.leases.by_number
+    assert not it._owners.keys() & it.leaving.keys()
     blocked = [task for session in it for task in session.blocked.values()]
     assert it.blocked.size == sum(task.size for task in blocked)
+
+
+@holds(Lease)
+def _(it: Lease) -> None:
+    assert len(set(it.followers)) == len(it.followers)
+    assert not (it.sequence or it.results or it.choices or it.blocked), "it acts as a connection"
+    assert not (it.events.count or it.events.lost), "it keeps events that nobody will read"
+
+
+@holds(LeaseTable)
+def _(it: LeaseTable) -> None:
+    assert list(it.by_number) == sorted(_keys(it._numbers))
+    by_identity: dict[str, list[Lease]] = {}
+    for lease in it:
+        by_identity.setdefault(lease.identity, []).append(lease)
+    assert by_identity == {identity: list(found) for identity, found in it.by_identity.items()}
+    live = [(number, time) for time, number in it._heap if number in it.by_number]
+    assert sorted(number for number, _ in live) == list(it.by_number)
+    assert all(time <= it.by_number[number].expires_at for number, time in live)
+    assert len(it._heap) <= 2 * len(it) + _SMALL
 
 
 @holds(BlockedTasks)

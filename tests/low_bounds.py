@@ -48,7 +48,7 @@ PORTIONS: Bounds = {
         "ENDED_MAX": (10,),
         "UNTOLD_MAX": FEW,
     },
-    "core.state.resource_directory": {"LEASE_OPENED_MIN": (0, 1, 2)},
+    "core.state.resource_directory": {"LEASE_OPENED_MIN": (1, 2)},
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},

@@ -152,13 +152,14 @@ class Application:
         self._request = 0
         self._written = 0
         self._across = AcrossWork(self)
+        self.primitives = PrimitiveWork(self)
         self._leases = LeaseWork(self)
 
     def start(self) -> None:
         """Begin to work."""
         self._step_later()
         FragileWork(self).start()
-        PrimitiveWork(self).start()
+        self.primitives.start()
         self._across.start()
         self._leases.start()
         self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)

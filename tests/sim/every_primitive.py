@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.resources import Target
 from tests.tables import TABLES, drawn
 
@@ -45,19 +46,24 @@ class PrimitiveWork:
         self.client.world.scheduler.after(self.rng.expovariate(rate), self._step)
 
     def _step(self) -> None:
-        client, rng = self.client, self.rng
+        client = self.client
         if not client.is_alive or self.application.is_draining:
             return
         self._step_later()
         if client.is_paused or len(self.application.pending) > 20:
             return
+        self.send()
+        client.wake()
+
+    def send(self, scope: LeaseScope | None = None) -> None:
+        """Send one command, for the session or for a lease."""
+        client, rng = self.client, self.rng
         kind = rng.choice(self._kinds)
         if kind not in self._targets:
             config = TABLES[kind].configs[0]
             self._targets[kind] = client.core.targets.make(PREFIX + kind, kind, 1, config)
         name, args = drawn(TABLES[kind], rng, rng.choice(self._numbers))
-        self.application._call(self._targets[kind], name, tuple(args), self._answered)
-        client.wake()
+        self.application._call(self._targets[kind], name, tuple(args), self._answered, scope)
 
     def _answered(self, call: Call) -> None:
         self.client.world.trace.count("commands to other primitives", int(call.was_decided))

@@ -17,7 +17,6 @@ from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.sessions import hash_secret
 from tests.sim.every_primitive import PREFIX
-from tests.tables import TABLES, drawn
 
 if TYPE_CHECKING:
     from tests.sim.application import Application, Call
@@ -70,12 +69,10 @@ class LeaseWork:
         self.client = application.client
         self.world = world = self.client.world
         self.rng = world.random(f"leases {self.client.name}.{self.client.life}")
-        self._kinds = world.random("primitives").sample([*TABLES], 5)
         self._directory = self.client.core.targets.directory
         self._targets: dict[str, Target] = {}
         self._attempts: list[Attempt] = []
         self._waiting: list[Attempt] = []
-        self._numbers = [0]
 
     def start(self) -> None:
         """Begin, if this run has leases."""
@@ -196,16 +193,7 @@ class LeaseWork:
             self._send(keys, "set", args, lease.scope())
 
     def _use_any_primitive(self, lease: SharedLease) -> None:
-        """Send any command for a lease, to the resources that `PrimitiveWork` uses for sessions."""
-        rng, kind = self.rng, self.rng.choice(self._kinds)
-        target = self._target(kind, kind, **TABLES[kind].configs[0])
-        name, args = drawn(TABLES[kind], rng, rng.choice(self._numbers))
-        scope = lease.scope(rng.randint(0, 2))
-        self.application._call(target, name, tuple(args), self._remember_numbers, scope)
-
-    def _remember_numbers(self, call: Call) -> None:
-        values = call.value if type(call.value) is list else [call.value]
-        self._numbers = [*self._numbers, *(one for one in values if type(one) is int)][-10:]
+        self.application.primitives.send(lease.scope(self.rng.randint(0, 2)))
 
     def _exclusive(self) -> Target:
         return self.rng.choice(

@@ -65,6 +65,8 @@ class Member:
         """How often it has been started."""
         self.boots = 0
         """How often its machine has lost power, in runs with leases."""
+        self.jumped_s = 0.0
+        """How far its clock has jumped then, in all."""
         self.wall_offset_s = 1.7e9
         self.is_up = False
         self.is_paused, self._paused_at = False, 0.0
@@ -351,8 +353,9 @@ class Member:
         """Continue with another boot ID, and a clock that seems to show a long downtime."""
         if self.world.options.lease_rate:
             self.boots += 1
-            later = self.clock.now() + self._rng.uniform(1.0, 1000.0)
-            self.clock = Clock(self.world.scheduler, self.clock.rate, later)
+            jump_s = self._rng.uniform(1.0, 1000.0)
+            self.jumped_s += jump_s
+            self.clock = Clock(self.world.scheduler, self.clock.rate, self.clock.now() + jump_s)
 
     def retire(self) -> None:
         """End for good."""

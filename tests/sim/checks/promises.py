@@ -68,13 +68,13 @@ class LeasesArePromised(Checker):
         "within their bounds from now on; and for good once a successor is told to campaign"
     )
     heard_at: dict[tuple[int, Member], float] = attrs.field(factory=dict)
-    """When each has last taken an append of a term, by its own clock."""
+    """When each has last taken an append of a term, by its own clock without its jumps."""
     handed_over: set[int] = attrs.field(factory=set)
     """The terms in which TimeoutNow has left."""
 
     def heard(self, member: Member, message: Message, now: float) -> None:
         if type(message) is Append and message.term == member.raft.state.term:
-            self.heard_at[message.term, member] = now
+            self.heard_at[message.term, member] = now - member.jumped_s
 
     def ready(self, member: Member, ready: Ready) -> None:
         for _, message in ready.messages:
@@ -99,7 +99,8 @@ class LeasesArePromised(Checker):
         bound = {
             other.node_id
             for (of, other), at in self.heard_at.items()
-            if of == term and at + config.election_timeout_s - other.clock.now() >= needed_s
+            if of == term
+            and at + other.jumped_s + config.election_timeout_s - other.clock.now() >= needed_s
         }
         if not _decide(bound | {member.node_id}, member.raft.configuration):
             self.fail(
