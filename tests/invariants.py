@@ -417,8 +417,8 @@ def _(it: SessionTable) -> None:
 @holds(Lease)
 def _(it: Lease) -> None:
     assert len(set(it.followers)) == len(it.followers)
-    assert not (it.sequence or it.results or it.choices or it.blocked), "it acts as a connection"
-    assert not (it.events.count or it.events.lost), "it keeps events that nobody will read"
+    assert not any((it.sequence, it.results, it.choices, it.blocked)), "it acts as a connection"
+    assert not any((it.events.count, it.events.lost)), "it keeps events that nobody will read"
 
 
 @holds(LeaseTable)
