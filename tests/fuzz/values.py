@@ -17,6 +17,7 @@ import attrs
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.sessions import hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.careless import SLIPS, Careless
 from tests.fuzz.clumsy import Clumsy
@@ -45,6 +46,7 @@ CONFIGS: tuple[tuple[str, dict[Any, Any]], ...] = (
     ("lock", {"lock_delay_ms": (1 << 64) - 1}),
 )
 MACHINES: tuple[type[Machine], ...] = (*BUILTIN_MACHINES, Clumsy)
+SECRET = b"of every lease"
 KINDS: dict[Any, type[Machine]] = {kind.type_name: kind for kind in MACHINES}
 REGISTERED: tuple[type[Machine], ...] = (*MACHINES, Careless)
 """Careless takes the place of Clumsy in some conversations."""
@@ -62,10 +64,15 @@ class Memory:
     """How many of the numbers are at the end of a range."""
     asked: dict[int, type[Machine]] = attrs.field(factory=dict)
     """By sequence: what commands were for that named their resource."""
+    leases: deque[int] = attrs.field(factory=lambda: deque(maxlen=3))
+    opening: set[int] = attrs.field(factory=set)
+    """The sequences of commands that create a lease."""
 
     def ask(self, sequence: int, operations: list[Any]) -> None:
         """Remember whose ids the answers will tell."""
-        for at, (target, *_) in enumerate(operations):
+        for at, (target, name, *_) in enumerate(operations):
+            if name == "open_lease":
+                self.opening.add(sequence + at)
             kind = KINDS.get(target[1]) if type(target) is list else None
             if type(target) is list and target[1] == Careless.type_name:
                 kind = Careless
@@ -75,6 +82,8 @@ class Memory:
     def answer(self, sequence: int, values: list[Any]) -> None:
         """Remember the ids and the numbers in some answers."""
         for at, value in enumerate(values):
+            if sequence + at in self.opening and type(value) is int:
+                self.leases.append(value)
             kind = self.asked.pop(sequence + at, None)
             if kind is not None and type(value) is list and [*map(type, value[:1])] == [int]:
                 self.resources[value[0]] = kind
@@ -163,6 +172,8 @@ def reference(rng: Random, memory: Memory) -> tuple[Any, type[Machine]]:
 
 def operation(rng: Random, memory: Memory, which: str) -> list[Any]:
     """One operation; `which` is "commands" or "queries"."""
+    if which == "commands" and rng.random() < 0.02:
+        return [DIRECTORY, "open_lease", [hash_secret(SECRET), rng.choice((100, 60_000)), "fuzz"]]
     target, kind = reference(rng, memory)
     if rng.random() < 0.02:
         which = "commands" if which == "queries" else "queries"
@@ -174,4 +185,18 @@ def operation(rng: Random, memory: Memory, which: str) -> list[Any]:
     found = [target, name, args]
     if rng.random() < 0.03:
         found.append([number(rng, memory), number(rng, memory)])
+    elif memory.leases and rng.random() < 0.3:
+        found.append(scope(rng, memory))
     return found
+
+
+def scope(rng: Random, memory: Memory) -> list[Any]:
+    """The fourth field of an operation that acts for a lease; mostly for one that exists."""
+    fields = [None, None, rng.choice(memory.leases), SECRET, rng.choice((0, 1, 2))]
+    if rng.random() < 0.1:
+        fields[:2] = number(rng, memory), number(rng, memory)
+    if rng.random() < 0.1:
+        fields[rng.choice((2, 4))] = number(rng, memory)
+    if rng.random() < 0.02:
+        fields[rng.randrange(len(fields))] = rng.choice(HOSTILE)
+    return fields

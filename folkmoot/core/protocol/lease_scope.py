@@ -42,13 +42,15 @@ class LeaseScope(NamedTuple):
 
 
 SCOPE_FIELDS = len(LeaseScope._fields)
+LEASE_AT, PROOF_AT, ATTEMPT_AT = map(LeaseScope._fields.index, ("lease", "proof", "attempt"))
+"""Positions in a decoded scope. Building a `LeaseScope` costs a tenth of a command."""
 _SHAPES = ((int, int, int, bytes, int), (type(None), type(None), int, bytes, int))
 _PROOF_BYTES_MAX = 32
 
 
 def is_lease_scope(fields: list[Any]) -> bool:
     """Return whether the fourth field of an operation is a well-formed scope."""
-    return tuple(map(type, fields)) in _SHAPES and len(fields[3]) <= _PROOF_BYTES_MAX
+    return tuple(map(type, fields)) in _SHAPES and len(fields[PROOF_AT]) <= _PROOF_BYTES_MAX
 
 
 def acts_for_lease(operation: list[Any]) -> bool:

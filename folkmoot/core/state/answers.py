@@ -55,8 +55,14 @@ def _carry_list(value: Sequence[object], depth: int) -> tuple[list[object], int]
     if _ATOMS.issuperset(map(type, value)):  # the common ones, at a third of the price
         _check_integers(value)
         return list(value), 8 + 8 * len(value)
-    parts = [carry(item, depth - 1) for item in value]
-    return [item for item, _ in parts], 8 + sum(size_bytes for _, size_bytes in parts)
+    copy, total_bytes = list(value), 8
+    for position, item in enumerate(copy):
+        if type(item) is int and INT_MIN <= item <= INT_MAX:  # as `carry`, without the call
+            total_bytes += 8
+        else:
+            copy[position], size_bytes = carry(item, depth - 1)
+            total_bytes += size_bytes
+    return copy, total_bytes
 
 
 def _carry_dict(value: dict[object, object], depth: int) -> tuple[dict[object, Any], int]:

@@ -39,7 +39,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, GROUP_ENTRIES_MAX, Gro
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, error_fields
 from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
+from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_lease
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
@@ -280,9 +280,9 @@ class CommandRunner:
         """
         context, directory = self._context, self._directory
         context.resource = directory.itself
-        reference, name, args = operation[:3]
         if len(operation) == 4 and (lease := check_scope(context, directory, operation)):
             return self._act_for(lease, session, operation)
+        reference, name, args = operation[:3]
         if type(reference) is list:
             return self._open_and_do(session, reference, name, args)
         if reference == DIRECTORY:
@@ -301,7 +301,7 @@ class CommandRunner:
     def _apply_accepted(self, session: Session, operation: list[Any]) -> tuple[object, int]:
         """Apply a command of a transaction, whose fence and lease were checked in its trial."""
         if acts_for_lease(operation):
-            lease = self._sessions.leases.by_number[LeaseScope(*operation[3]).lease]
+            lease = self._sessions.leases.by_number[operation[3][LEASE_AT]]
             return self._act_for(lease, session, operation)
         return self._reach(session, operation[:3])
 
@@ -311,19 +311,20 @@ class CommandRunner:
         The resource is opened for both: the lease owns what is in it, and the client uses its ID.
         """
         context, directory = self._context, self._directory
-        attempt = LeaseScope(*operation[3]).attempt
+        attempt = operation[3][ATTEMPT_AT]
         if attempt:
             directory.follow_lease(lease, session.id)
         context.lease, context.folkmoot_attempt = lease, attempt
-        if operation[0] != DIRECTORY:
-            context.session = lease.id
         try:
+            if operation[0] == DIRECTORY:  # its own commands remain the session's
+                return carry(directory.itself.call(context, operation[1], operation[2]))
+            context.session = lease.id
             answer = self._reach(session, operation[:3])
         finally:
             context.lease, context.folkmoot_attempt, context.session = None, None, session.id
         resource = directory.referred_to(operation[0])
         assert resource is not None, f"entry {context.index} succeeded without a resource"
-        if resource is not directory.itself and resource.id not in lease.opened:
+        if resource.id not in lease.opened:
             directory.open_for_lease(context, resource, lease)
         return answer
 

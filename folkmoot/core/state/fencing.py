@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import Any
 
 from folkmoot.core.errors import Fenced
-from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.resource_directory import Directory
@@ -33,11 +34,10 @@ def check_scope(context: EntryContext, directory: Directory, operation: list[Any
     if len(fields) != SCOPE_FIELDS:
         check_fence(context, directory, *fields)
         return None
-    scope = LeaseScope(*fields)
-    lease = directory.check_lease(context, scope)
-    if scope.fence_resource is not None and scope.fence_token is not None:
-        check_fence(context, directory, scope.fence_resource, scope.fence_token)
-    resource = directory.referred_to(reference)
-    if resource is not directory.itself:
-        directory.check_open(resource, lease)
+    fence_resource, fence_token, number, proof, attempt = fields
+    lease = directory.check_lease(context, number, proof, attempt)
+    if fence_resource is not None:
+        check_fence(context, directory, fence_resource, fence_token)
+    if reference != DIRECTORY:
+        directory.check_open(directory.referred_to(reference), lease)
     return lease

@@ -22,7 +22,6 @@ from folkmoot.core.protocol.lease_scope import (
     LEASE_LABEL_BYTES_MAX,
     LEASE_TTL_MAX_MS,
     LEASE_TTL_MIN_MS,
-    LeaseScope,
 )
 from folkmoot.core.state import leases
 from folkmoot.core.state.access.policy_commands import PolicyCommands
@@ -121,12 +120,21 @@ class LeaseCommands(PolicyCommands):
     @frees
     @operates
     def revoke_lease(self, context: EntryContext, number: int) -> bool:
-        """End a lease at once, as a lost holder. Return whether it existed."""
-        lease = self._sessions.leases.by_number.get(number)
-        if lease is not None:
-            context.audit("admin", operation="revoke_lease", arguments=[number])
+        """End a lease at once, as a lost holder. Return whether it existed.
+
+        That includes one which has ended early and keeps its grants until its deadline.
+        """
+        sessions = self._sessions
+        lease = sessions.get(number) or sessions.leaving.get(number)
+        if lease is None or not lease.is_lease:
+            return False
+        context.audit("admin", operation="revoke_lease", arguments=[number])
+        if lease.ended:
+            self._changes.touch_session(lease)
+            lease.early, sessions.leave_at = False, 0
+        else:
             context.end_later(lease, EVICTED)
-        return lease is not None
+        return True
 
     @query
     @for_anybody
@@ -144,17 +152,17 @@ class LeaseCommands(PolicyCommands):
             for one in islice(found, LISTED_MAX)
         ]
 
-    def check_lease(self, context: EntryContext, scope: LeaseScope) -> Lease:
+    def check_lease(self, context: EntryContext, number: int, proof: bytes, attempt: int) -> Lease:
         """Return the lease that a scope names, if the caller may act for it. Changes nothing."""
         table = self._sessions.leases
-        lease = table.by_number.get(scope.lease)
+        lease = table.by_number.get(number)
         if (
             lease is None
-            or not hmac.compare_digest(lease.secret_hash, scope.proof)
+            or not hmac.compare_digest(lease.secret_hash, proof)
             or table.expiry(lease) <= context.time  # one of many that are waiting to be removed
         ):
             raise _Lost(
-                f"lease {scope.lease} has expired or was revoked, or its ID is not from this "
+                f"lease {number} has expired or was revoked, or its ID is not from this "
                 "cluster: create a new lease"
             )
         if lease.identity != context.identity:
@@ -166,7 +174,7 @@ class LeaseCommands(PolicyCommands):
         is_crowded = len(followers) >= leases.FOLLOWERS_MAX and all(
             map(self._sessions.get, followers)
         )
-        if is_crowded and scope.attempt and context.session not in followers:
+        if is_crowded and attempt and context.session not in followers:
             raise LimitExceeded(
                 f"lease {lease.id} is in use by {len(followers)} clients, which is the limit: "
                 "give each holder its own lease"

@@ -116,15 +116,18 @@ class LeaseState(Request):
     async def ask(self, operation: Callable[..., Any], *args: object, left: Deadline) -> None:
         """Send an idempotent command of the directory, again if a session ends meanwhile."""
         self.client.check_alone(f"this call of lease {self.number}")
-
-        async def attempt() -> None:
-            if self.ending is not None:
-                raise self.error()
-            call = _Question(self, operation, *args)
-            self.client.issue(call)
-            await call.wait(left.seconds())
-
-        await Retry(self.client, left).run(attempt)
+        retry = None  # most calls need none
+        while self.ending is None:
+            try:
+                call = _Question(self, operation, *args)
+                self.client.issue(call)
+                await call.wait(left.seconds())
+            except FolkmootError as error:
+                retry = retry or Retry(self.client, left)
+                await retry.after(error)
+            else:
+                return
+        raise self.error()
 
     async def ensure_live(self, left: Deadline) -> None:
         """Raise LeaseLost unless time remains. Another process may have renewed the lease."""

@@ -231,6 +231,19 @@ def test_an_ended_lease_keeps_its_lock_while_its_holder_may_count_on_it(log):
     assert holders(log) == []
 
 
+def test_an_operator_can_cut_short_the_wait_for_an_ended_lease(log):
+    client = log.client()
+    lease = open_lease(client)
+    client.do(LOCK, "acquire", 1, None, fence=scope(lease, 7))
+    client.do(0, "end_session", lease)
+    log.restart()
+    assert client.do(0, "revoke_lease", client.id) is False
+    assert client.do(0, "revoke_lease", lease) is True
+    log.restart()
+    log.tick()
+    assert holders(log) == []
+
+
 def test_restoring_a_backup_ends_all_leases(log):
     client = log.client()
     client.do(LOCK, "acquire", 1, None, fence=scope(open_lease(client), 7))

@@ -32,7 +32,7 @@ from folkmoot.core.protocol.codec_record import (
 from folkmoot.core.protocol.lease_scope import (
     LEASE_LEVEL,
     NEEDS_UPGRADE,
-    LeaseScope,
+    PROOF_AT,
     acts_for_lease,
 )
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, level_of
@@ -93,8 +93,9 @@ def _without_secrets(group: Group) -> Group:
     instead: dict[int, list[object]] = {}
     for position, operation in enumerate(group.decoded):
         if acts_for_lease(operation):
-            scope = LeaseScope(*operation[3])
-            instead[position] = [*operation[:3], [*scope._replace(proof=hash_secret(scope.proof))]]
+            reference, name, args, (*scope,) = operation
+            scope[PROOF_AT] = hash_secret(scope[PROOF_AT])
+            instead[position] = [reference, name, args, scope]
     return marked(group, instead) if instead else group
 
 
@@ -229,7 +230,8 @@ def _are_alike(operations: list[Any], directory: Directory) -> bool:
     reference, name, count = references[0], names[0], len(operations)
     if type(reference) is not int or references.count(reference) < count:
         return False
-    resource = directory.resources.get(reference)
+    is_for_leases = reference == DIRECTORY and name in LEASE_COMMANDS  # others need more checks
+    resource = directory.itself if is_for_leases else directory.resources.get(reference)
     command = None if resource is None else resource.commands.get(name)
     return command is not None and names.count(name) == count and command.fits_all(calls)
 
