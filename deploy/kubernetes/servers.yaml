@@ -102,6 +102,10 @@ spec:
               if [ "$n" -ge 3 ] || [ "${BEGUN:-}" = true ]; then
                 exec folkmoot server --address "$(at "$n")" --join folkmoot:7400 "$@"
               fi
+              if [ -e "$FOLKMOOT_DATA_DIR.restore" ] && [ ! -e "$FOLKMOOT_DATA_DIR/MANIFEST" ]; then
+                echo "a restore into this volume failed: delete the data volumes, then install again" >&2
+                exit 1
+              fi
               exec folkmoot server --node-id "$((n + 1))" \
                 --member "1=$(at 0)" --member "2=$(at 1)" --member "3=$(at 2)" "$@"
             - folkmoot # $0 of the script

@@ -11,7 +11,7 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: app }
     spec:
-      terminationGracePeriodSeconds: 75 # 30 s for the application, then 45 s for the gateway
+      terminationGracePeriodSeconds: 45 # 30 s for the application, then 15 s for the gateway
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:

@@ -59,6 +59,22 @@ admin:
     requests: { cpu: 10m, memory: 64Mi }
     limits: { memory: 1Gi }
 
+# The HTTP gateway, as a Deployment behind the service NAME-gateway, on port 7480.
+gateway:
+  enabled: false
+  replicas: 2
+  # Applies if tls.enabled. If false, tokens cross the network unencrypted: use it with a service mesh.
+  https: true
+  secretName: "" # holds tls.crt and tls.key for the service's names; defaults to NAME-gateway-tls
+  allowedHosts: [] # names besides the service's, such as that of an ingress
+  allowedOrigins: [] # of web pages
+  maxTtlSeconds: 30
+  resources:
+    requests: { cpu: 100m, memory: 128Mi }
+    limits: { memory: 512Mi }
+  service:
+    annotations: {}
+
 backup:
   enabled: false
   schedule: "17 2 * * *"
@@ -99,7 +115,8 @@ membersService:
 
 networkPolicy:
   enabled: true
-  # NetworkPolicy peers that may use the client port, besides the chart's pods. Empty allows all.
+  # NetworkPolicy peers that may use the client port and the gateway. Empty allows all.
+  # The chart's own pods can always use the client port.
   clients: []
   # The only namespace that may use the admin port.
   monitoringNamespace: monitoring

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import subprocess
 import sys
 from functools import cache
@@ -22,6 +23,7 @@ PROFILES = {
         "--set=replicas=1,spread.nodes=preferred,tls.enabled=false,admin.enabled=false",
         "--set=networkPolicy.enabled=false,podDisruptionBudget.enabled=false",
         "--set=backup.enabled=true,backup.existingClaim=nfs,serviceMonitor.enabled=true",
+        "--set=gateway.enabled=true",
     ],
     "custom": [
         PRODUCTION,
@@ -36,6 +38,7 @@ PROFILES = {
         "--set=commonLabels.a=c,serviceAccount.name=a,service.annotations.a=b",
         "--set=affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=a",
         "--set=networkPolicy.clients[0].podSelector.matchLabels.a=b",
+        "--set=gateway.enabled=true,gateway.allowedHosts={a.test},gateway.service.annotations.a=b",
     ],
 }
 WORKLOADS = {"StatefulSet", "Job", "CronJob", "Deployment"}
@@ -163,6 +166,21 @@ def test_selectors_match_the_intended_objects():
     labels = manifests["ServiceMonitor", "folkmoot"]["spec"]["selector"]["matchLabels"].items()
     scraped = [key for key, one in manifests.items() if labels <= one["metadata"]["labels"].items()]
     assert scraped == [("Service", "folkmoot-members")]
+
+
+def test_the_gateway_admits_only_the_clients_of_the_servers():
+    (rule,) = render(*PROFILES["custom"])["NetworkPolicy", "folkmoot-gateway"]["spec"]["ingress"]
+    assert rule["from"] == [{"podSelector": {"matchLabels": {"a": "b"}}}]
+
+
+def test_the_gateway_has_defaults_with_the_reused_values_of_an_earlier_chart(tmp_path):
+    copy = shutil.copytree(chart.CHART, tmp_path / "chart")
+    values = copy / "values.yaml"
+    values.write_text(re.sub(r"(?m)^gateway:\n(  .*\n)+", "", values.read_text()))
+    assert chart.render(path=copy) == render()
+    spec = chart.render("--set=gateway.enabled=true", path=copy)["Deployment", "folkmoot-gateway"]
+    assert spec["spec"]["replicas"] == 2
+    assert "--insecure" not in files.pod_template(spec)["spec"]["containers"][0]["command"]
 
 
 @pytest.mark.parametrize(

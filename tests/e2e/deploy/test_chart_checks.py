@@ -1,8 +1,10 @@
 """The chart's checks of the live namespace, against a mock API server."""
 
+import base64
 import json
 import shutil
 import threading
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
@@ -10,8 +12,13 @@ import pytest
 from tests.e2e.deploy import chart, files
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
-KINDS = {"api/v1": ["ConfigMap", "Pod", "PersistentVolumeClaim"], "apis/apps/v1": ["StatefulSet"]}
+KINDS = {
+    "api/v1": ["ConfigMap", "Pod", "PersistentVolumeClaim", "Secret", "Service"],
+    "apis/apps/v1": ["StatefulSet"],
+}
 MARKER = {"configmaps/folkmoot": {"data": {"begun": "true"}}}
+CERT_MANAGER = "tls.certManager.enabled=true"
+DOWNTIME = ".* needs downtime. Run `kubectl -n shop delete statefulset folkmoot "
 
 
 @pytest.fixture(autouse=True)
@@ -23,11 +30,59 @@ def claim(name):
     return {"persistentvolumeclaims": {"items": [{"metadata": {"name": name}}]}}
 
 
-def running(*ready):
-    return {"statefulsets/folkmoot": {"spec": {"replicas": len(ready)}}} | {
-        f"pods/folkmoot-{n}": {"status": {"conditions": [{"type": "Ready", "status": str(one)}]}}
+rendered = cache(chart.render)
+
+
+def running(*ready, values="replicas=3"):
+    spec = rendered(f"--set={values}")["StatefulSet", "folkmoot"]["spec"]
+    return {"statefulsets/folkmoot": {"spec": spec | {"replicas": len(ready)}}} | {
+        f"pods/folkmoot-{n}": {
+            "spec": spec["template"]["spec"],
+            "status": {"conditions": [{"type": "Ready", "status": str(one)}]},
+        }
         for n, one in enumerate(ready)
     }
+
+
+def healthy(values):
+    return MARKER | running(True, True, True, values=values)
+
+
+def restoring():
+    return claim("data-folkmoot-0") | running(False, values="restore.file=typo.fm")
+
+
+def secret(name, authorities="A", **annotations):
+    pem = "".join(
+        f"-----BEGIN CERTIFICATE-----\n{one * 64}\n{one * 8}\n-----END CERTIFICATE-----\n"
+        for one in authorities
+    )
+    issued = {f"cert-manager.io/{key.replace('_', '-')}": one for key, one in annotations.items()}
+    data = {"ca.crt": base64.b64encode(pem.encode()).decode()}
+    return {f"secrets/{name}": {"metadata": {"annotations": issued}, "data": data}}
+
+
+def issued():
+    uri = "folkmoot://folkmoot.shop/node/pods"
+    return healthy(CERT_MANAGER) | secret("folkmoot-tls", issuer_name="folkmoot-ca", uri_sans=uri)
+
+
+def services():
+    found = [one for (kind, _), one in rendered().items() if kind == "Service"]
+    return {"services": {"items": found}}
+
+
+def restored_late():
+    status = {"initContainerStatuses": [{"name": "restore", "ready": True}]}
+    existing = restoring()
+    existing["pods/folkmoot-0"]["status"] |= status
+    return existing
+
+
+def stuck_enabling_tls():
+    before = running(True, True, values="tls.enabled=false")
+    after = running(True, True, False)
+    return MARKER | before | after | {key: before[key] for key in before if "pods" in key}
 
 
 def render(tmp_path, existing, *options):
@@ -69,34 +124,79 @@ def render(tmp_path, existing, *options):
             server.shutdown()
 
 
+# The namespaces are functions, because building one needs Helm.
 @pytest.mark.parametrize(
     ("existing", "options", "message"),
     [
-        (MARKER | running(True, True, True, True, False), "--is-upgrade", "stop folkmoot-3"),
-        (running(True), "--is-upgrade", "initial members cannot change"),
-        (MARKER | claim("data-folkmoot-other-0"), "", "volumes are gone"),
-        ({"configmaps/folkmoot": {}}, "", "without begun=true"),
-        (claim("data-folkmoot-2"), "--set=restore.file=a", "needs new volumes"),
-        ({}, "--is-upgrade --set=restore.file=a", "To finish a restore"),
+        (
+            lambda: MARKER | running(True, True, True, True, False),
+            "--is-upgrade",
+            "stop folkmoot-3",
+        ),
+        (lambda: running(True), "--is-upgrade", "initial members cannot change"),
+        (lambda: MARKER | claim("data-folkmoot-other-0"), "", "volumes are gone"),
+        (lambda: {"configmaps/folkmoot": {}}, "", "without begun=true"),
+        (lambda: claim("data-folkmoot-2"), "--set=restore.file=a", "needs new volumes"),
     ],
 )
 def test_unsafe_operations_are_rejected(tmp_path, existing, options, message):
     with pytest.raises(chart.Rejected, match=message):
-        render(tmp_path, existing, *options.split())
+        render(tmp_path, existing(), *options.split())
+
+
+@pytest.mark.parametrize(
+    ("existing", "values", "message"),
+    [
+        (restoring, "restore.file=", "restore of typo.fm has not completed"),
+        (restoring, "restore.file=,replicas=1", "restore of typo.fm has not completed"),
+        (
+            lambda: {"configmaps/folkmoot-restore": {"data": {"file": "a"}}},
+            "restore.file=",
+            "restore of a has not completed",
+        ),
+        (restored_late, "restore.file=b", "typo.fm has already been restored"),
+        (lambda: MARKER | restoring(), "restore.file=a", "To finish a restore"),
+        (lambda: running(False, False, False), "restore.file=a", "needs new volumes"),
+        (services, "fullnameOverride=other", "keep fullnameOverride=folkmoot,"),
+        (lambda: healthy("tls.enabled=false"), "tls.enabled=true", f"tls.enabled=true{DOWNTIME}"),
+        (lambda: running(False, False, False), "tls.enabled=false", f"=false{DOWNTIME}"),
+        (lambda: MARKER | running(True), "tls.enabled=false,replicas=3", DOWNTIME),
+        (issued, f"{CERT_MANAGER},tls.certManager.clusterName=b", f"clusterName=b{DOWNTIME}"),
+        (issued, f"{CERT_MANAGER},tls.certManager.issuerRef.name=b", f"another CA{DOWNTIME}"),
+        (lambda: healthy("replicas=3") | secret("folkmoot-tls"), CERT_MANAGER, "another CA"),
+        (lambda: issued() | secret("b", "B"), "tls.secretName=b", f"another CA{DOWNTIME}"),
+        (lambda: healthy("keyringSecret=a"), "keyringSecret=", "the data is encrypted"),
+        (lambda: healthy("replicas=3"), "config.cluster=b", "from default to b"),
+    ],
+)
+def test_unsafe_upgrades_are_rejected(tmp_path, existing, values, message):
+    with pytest.raises(chart.Rejected, match=message):
+        render(tmp_path, existing(), "--is-upgrade", f"--set={values}")
 
 
 @pytest.mark.parametrize(
     ("existing", "options", "has_hooks"),
     [
-        (claim("folkmoot-backup"), "--set=restore.file=a", True),
-        (running(False, False, False), "--is-upgrade", True),
-        (MARKER | claim("data-folkmoot-0"), "", False),
-        (MARKER | running(True), "--is-upgrade", False),
-        (MARKER | running(True, True, True, False), "--is-upgrade", False),
+        (lambda: claim("folkmoot-backup"), "--set=restore.file=a", True),
+        (lambda: running(False, False, False), "--is-upgrade", True),
+        (lambda: MARKER | claim("data-folkmoot-0"), "", False),
+        (lambda: MARKER | running(True), "--is-upgrade", False),
+        (lambda: MARKER | running(True, True, True, False), "--is-upgrade", False),
+        (restoring, "--is-upgrade --set=restore.file=good.fm,restore.keyringSecret=a", True),
+        (restored_late, "--is-upgrade --set=restore.file=typo.fm", True),
+        (lambda: MARKER | restoring(), "--is-upgrade", False),
+        (lambda: MARKER | services() | claim("data-folkmoot-0"), "--is-upgrade", False),
+        (stuck_enabling_tls, "--is-upgrade --set=tls.enabled=false", False),
+        (lambda: MARKER | running(True), "--is-upgrade --set=tls.enabled=false,replicas=1", False),
+        (issued, f"--is-upgrade --set={CERT_MANAGER},keyringSecret=a", False),
+        (lambda: issued() | secret("b", "BA"), "--is-upgrade --set=tls.secretName=b", False),
+        (lambda: MARKER | running(False, values="keyringSecret=typo"), "--is-upgrade", False),
     ],
 )
-def test_hooks_run_until_the_cluster_has_formed(tmp_path, existing, options, has_hooks):
-    manifests = render(tmp_path, existing, *options.split())
+def test_safe_operations_run_hooks_until_the_cluster_has_formed(
+    tmp_path, existing, options, has_hooks
+):
+    manifests = render(tmp_path, existing(), *options.split())
     hooks = sorted(
         (int(annotations["helm.sh/hook-weight"]), kind)
         for (kind, _), one in manifests.items()

@@ -113,6 +113,12 @@ def test_encrypted_backup_restores_into_one_server_that_grows_to_three(network):
     assert run(release.server(0, "initContainers")) == 0
     assert not (first.volume / "data").exists()  # the ConfigMap prevents a second cluster
     del release.data["folkmoot"]
+    release.upgrade("--set=restore.file=typo.fm")
+    assert run(release.server(0, "initContainers")) != 0
+    release.upgrade("--set=restore.file=")  # as with a tool that skips the chart's checks
+    assert run(release.server(0)) == 1
+    assert "a restore into this volume failed" in first.log
+    release.upgrade(f"--set=restore.file={saved}")
     for _ in range(2):  # an init container can run again
         assert run(release.server(0, "initContainers")) == 0
     release.install()
@@ -166,3 +172,31 @@ def test_without_tls_the_hook_waits_and_a_single_server_restarts_with_new_settin
     assert all(map(server.passes, ("startup", "liveness")))
     assert fm(admin, "get flags beta") == "on"
     assert admin.ask("status")["members"][0]["clients_max"] == 77
+
+
+def test_the_gateway_serves_the_same_data_after_tls_is_enabled_with_downtime(network):
+    release = Release(network, "folkmoot", "--set=tls.enabled=false,gateway.enabled=true")
+    admin = release.install()
+
+    def add_through_gateway(scheme, *options):
+        gateway = release.client("Deployment", "-gateway")
+        gateway.names = ["folkmoot-gateway.shop.svc"]
+        start(gateway)
+        assert all(map(gateway.passes, ("startup", "liveness")))
+        url = f"{scheme}://{gateway.names[0]}:7480/v1/counters/visits/add"
+        reply = output(admin, "curl", "-fsS", "-X", "POST", *options, url)
+        gateway.stop()
+        return reply
+
+    assert add_through_gateway("http") == '{"value":1}'
+    for server in release.servers():
+        server.stop()
+    release.upgrade("--set=tls.enabled=true,tls.certManager.enabled=true")
+    cert_manager.issue_all(release.manifests, release.data)
+    start(*release.servers())
+    release.client("StatefulSet", "-admin")
+    token = fm(admin, "token issue app")
+    options = "--cacert", "/etc/folkmoot/tls/ca.crt", "--oauth2-bearer", token
+    assert add_through_gateway("https", *options) == '{"value":2}'
+    mounted = release.hosts["folkmoot-gateway"].root / "etc/folkmoot/tls"
+    assert [one.name for one in mounted.glob("[!.]*")] == ["ca.crt"]

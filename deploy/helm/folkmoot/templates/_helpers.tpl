@@ -35,6 +35,24 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 {{ ternary "folkmoots" "folkmoot" .Values.tls.enabled }}
 {{- end }}
 
+{{/* The cluster name in the certificates that cert-manager issues. */}}
+{{- define "folkmoot.clusterName" -}}
+{{ .Values.tls.certManager.clusterName | default (print (include "folkmoot.name" .) "." .Release.Namespace) }}
+{{- end }}
+
+{{/* The gateway's values, as YAML. `--reuse-values` from an earlier chart supplies no defaults. */}}
+{{- define "folkmoot.gateway" -}}
+{{- $name := print (include "folkmoot.name" .) "-gateway" }}
+{{- $values := .Values.gateway | default dict }}
+{{- $local := print $name "." .Release.Namespace }}
+{{- $hosts := list $name $local (print $local ".svc") (print $local ".svc." (.Values.clusterDomain | default "cluster.local")) -}}
+name: {{ $name }}
+replicas: {{ dig "replicas" 2 $values }}
+https: {{ and .Values.tls.enabled (dig "https" true $values) }}
+secretName: {{ $values.secretName | default (print $name "-tls") | quote }}
+hosts: {{ concat $hosts ($values.allowedHosts | default list) | uniq | toJson }}
+{{- end }}
+
 {{/* The Prometheus job. The alerts and the dashboard expect one per cluster. */}}
 {{- define "folkmoot.job" -}}
 folkmoot/{{ .Release.Namespace }}/{{ include "folkmoot.name" . }}

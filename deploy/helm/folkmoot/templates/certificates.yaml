@@ -1,7 +1,7 @@
 {{- $name := include "folkmoot.name" . }}
 {{- $values := .Values.tls.certManager }}
 {{- if $values.enabled }}
-{{- $cluster := $values.clusterName | default (print $name "." .Release.Namespace) }}
+{{- $cluster := include "folkmoot.clusterName" . }}
 {{- if gt (len $cluster) 100 }}
 {{- fail (printf "the cluster name %s exceeds 100 characters: set tls.certManager.clusterName" $cluster) }}
 {{- end }}
@@ -14,6 +14,7 @@
 {{- else if ge $renewBefore $duration }}
 {{- fail (printf "tls.certManager.renewBefore (%s) must be shorter than duration (%s): lower it. Below 504h, also add FolkmootCertificateEnds to alerts.disabled" $values.renewBefore $values.duration) }}
 {{- end }}
+{{- $issuer := $values.issuerRef | default (dict "name" (print $name "-ca")) }}
 {{- if not $values.issuerRef }}
 apiVersion: cert-manager.io/v1
 kind: Issuer
@@ -55,6 +56,23 @@ spec:
   duration: {{ $values.duration }}
   renewBefore: {{ $values.renewBefore }}
   privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
-  issuerRef: {{- $values.issuerRef | default (dict "name" (print $name "-ca")) | toYaml | nindent 4 }}
+  issuerRef: {{- toYaml $issuer | nindent 4 }}
+{{- end }}
+{{- $gateway := include "folkmoot.gateway" . | fromYaml }}
+{{- if and (.Values.gateway).enabled $gateway.https }}
+---
+# For HTTPS only. Without a URI, it is no identity in the cluster.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata: {{- include "folkmoot.metadata" (list . "-gateway") | nindent 2 }}
+spec:
+  commonName: {{ $gateway.name }}
+  dnsNames: {{ append $gateway.hosts "localhost" | uniq | toJson }}
+  usages: [digital signature, server auth]
+  secretName: {{ quote $gateway.secretName }}
+  duration: {{ $values.duration }}
+  renewBefore: {{ $values.renewBefore }}
+  privateKey: { algorithm: ECDSA, size: 256, rotationPolicy: Always }
+  issuerRef: {{- toYaml $issuer | nindent 4 }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,4 @@
-{{- /* Rejects unsafe operations and renders nothing. `lookup` finds nothing in `helm template`. */}}
-{{- $name := include "folkmoot.name" . }}
-{{- $namespace := .Release.Namespace }}
+{{- /* Rejects invalid values and renders nothing. */}}
 {{- $tls := .Values.tls }}
 
 {{- if and $tls.certManager.enabled (not $tls.enabled) }}
@@ -15,6 +13,10 @@
 {{- end }}
 {{- end }}
 {{- $secrets := include "folkmoot.secrets" . | fromYaml | values | sortAlpha }}
+{{- $gateway := include "folkmoot.gateway" . | fromYaml }}
+{{- if and (.Values.gateway).enabled $gateway.https }}
+{{- $secrets = append $secrets $gateway.secretName }}
+{{- end }}
 {{- if and $tls.certManager.enabled (ne (len $secrets) (len (uniq $secrets))) }}
 {{- fail (printf "cert-manager needs a separate secretName for each certificate, but they are %v" $secrets) }}
 {{- end }}
@@ -30,7 +32,7 @@
 {{- end }}
 {{- end }}
 
-{{- range $path, $block := dict "resources" .Values.resources "admin.resources" .Values.admin.resources "backup.resources" .Values.backup.resources }}
+{{- range $path, $block := dict "resources" .Values.resources "admin.resources" .Values.admin.resources "backup.resources" .Values.backup.resources "gateway.resources" (.Values.gateway).resources }}
 {{- $amounts := dict "requests" dict "limits" dict }}
 {{- range $kind, $quantities := $block }}
 {{- range $key, $value := $quantities }}
@@ -64,39 +66,5 @@
 {{- end }}
 {{- if not (or $writable (hasPrefix "/$(" $directory)) }}
 {{- fail (printf "config.audit.directory (%v) is not on a writable volume: use /var/lib/folkmoot/audit, or mount one with extraVolumes and extraVolumeMounts" .) }}
-{{- end }}
-{{- end }}
-
-{{- $marker := lookup "v1" "ConfigMap" $namespace $name }}
-{{- if and $marker (ne (dig "data" "begun" "" $marker) "true") }}
-{{- fail (printf "the ConfigMap %s exists without begun=true, but the chart needs its name: rename it or set fullnameOverride" $name) }}
-{{- end }}
-{{- $claims := list }}
-{{- range (lookup "v1" "PersistentVolumeClaim" $namespace "").items }}
-{{- if regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name }}
-{{- $claims = append $claims .metadata.name }}
-{{- end }}
-{{- end }}
-{{- if and .Values.restore.file .Release.IsUpgrade }}
-{{- fail "restore.file applies only to `helm install`. To finish a restore, pass --set restore.file=" }}
-{{- end }}
-{{- if and .Values.restore.file $claims }}
-{{- fail (printf "restore.file needs new volumes, but %s exist: delete them or use another release name" (join ", " $claims)) }}
-{{- end }}
-{{- if and .Release.IsInstall $marker (not $claims) }}
-{{- fail (printf "the ConfigMap %s records an earlier cluster whose volumes are gone. Delete it to restore a backup, or to start empty, which reuses fencing tokens" $name) }}
-{{- end }}
-
-{{- with lookup "apps/v1" "StatefulSet" $namespace $name }}
-{{- /* A removed member exits, so a ready pod is still a member. */}}
-{{- range $ordinal := untilStep (int $.Values.replicas) (int .spec.replicas) 1 }}
-{{- range lookup "v1" "Pod" $namespace (print $name "-" $ordinal) | dig "status" "conditions" list }}
-{{- if and (eq .type "Ready") (eq .status "True") }}
-{{- fail (printf "replicas=%v would stop %s-%d, which is still a member: run `folkmoot member remove` first" $.Values.replicas $name $ordinal) }}
-{{- end }}
-{{- end }}
-{{- end }}
-{{- if and (not $marker) (ne (min .spec.replicas 3) (min $.Values.replicas 3)) }}
-{{- fail (printf "the installation has not completed, so the initial members cannot change: first upgrade with --set replicas=%v" .spec.replicas) }}
 {{- end }}
 {{- end }}

@@ -15,7 +15,7 @@ spec:
             matchExpressions:
               - key: app.kubernetes.io/name
                 operator: In
-                values: [{{ $name }}, {{ $name }}-admin, {{ $name }}-backup, {{ $name }}-wait]
+                values: [{{ $name }}, {{ $name }}-admin, {{ $name }}-backup, {{ if ($.Values.gateway).enabled }}{{ $name }}-gateway, {{ end }}{{ $name }}-wait]
         {{- toYaml . | nindent 8 }}
       {{- end }}
     - ports: [{ port: 7410 }]

@@ -47,6 +47,7 @@ spec:
                 echo "not restoring: the cluster already exists"
                 exit
               fi
+              touch "$FOLKMOOT_DATA_DIR.restore"
               exec folkmoot snapshot restore /var/lib/folkmoot-backup/{{ $restore.file }} \
                 {{- if $restore.keyringSecret }}
                 --decrypt-with /etc/folkmoot/restore-keyring/cluster.keys \
@@ -68,6 +69,10 @@ spec:
               set -- --log-level {{ .Values.logLevel }} "$@"
               if [ "$n" -ge {{ $founders }} ] || [ "${BEGUN:-}" = true ]; then
                 exec folkmoot server --address "$(at "$n")" --join {{ $name }}:7400 "$@"
+              fi
+              if [ -e "$FOLKMOOT_DATA_DIR.restore" ] && [ ! -e "$FOLKMOOT_DATA_DIR/MANIFEST" ]; then
+                echo "a restore into this volume failed: delete the data volumes, then install again" >&2
+                exit 1
               fi
               exec folkmoot server --node-id "$((n + 1))" \
                 {{ range until $founders }}--member "{{ add1 . }}=$(at {{ . }})" {{ end }}"$@"
