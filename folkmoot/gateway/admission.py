@@ -5,16 +5,20 @@ import ipaddress
 import re
 import time
 
+from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import folkmoot
+from folkmoot.gateway import stream_cookie
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.connection import DISCONNECTED
+from folkmoot.gateway.connection import DISCONNECTED, IS_EXCESS
 from folkmoot.gateway.dispatch import Dispatcher
-from folkmoot.gateway.problems import Problem, invalid, problem_of
+from folkmoot.gateway.problems import Problem, invalid, overloaded, problem_of
 from folkmoot.gateway.state import Gateway
+from folkmoot.gateway.streams import failed_stream
 
 _PROBES = ("/healthz", "/readyz")
+_LISTS = {b"accept": b",", b"cookie": b";", b"if-match": b",", b"if-none-match": b","}
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
 
 
@@ -30,8 +34,10 @@ class Admission:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Refuse the request, or pass it on."""
         path = scope["path"]
-        headers = dict(scope["headers"])
+        headers = _combined(scope["headers"])
         try:
+            if scope["state"][IS_EXCESS] and path != "/healthz":
+                raise overloaded("connections", self._gateway.settings.limits.connections)
             if path not in _PROBES:
                 self._check_site(headers)
             if path.startswith("/v1/"):
@@ -39,13 +45,21 @@ class Admission:
             else:
                 await self._app(scope, receive, send)
         except (Problem, folkmoot.FolkmootError) as error:
-            await problem_of(error).response()(scope, receive, send)
+            await self._refusal(problem_of(error), headers, scope)(scope, receive, send)
+
+    def _refusal(self, problem: Problem, headers: dict[bytes, bytes], scope: Scope) -> Response:
+        is_event_source = b"text/event-stream" in headers.get(b"accept", b"").lower()
+        if problem.is_temporary and is_event_source and self._dispatcher.is_stream(scope):
+            return failed_stream(problem)
+        return problem.response()
 
     async def _admit(
         self, headers: dict[bytes, bytes], scope: Scope, receive: Receive, send: Send
     ) -> None:
         gateway, now = self._gateway, time.monotonic()
         authorization = headers.get(b"authorization", b"").decode("latin-1")
+        if not authorization and b"cookie" in headers and self._dispatcher.is_stream(scope):
+            authorization = stream_cookie.authorization_in(headers[b"cookie"])
         client = await gateway.clients.client_for(authorization)
         call = Call(gateway, client, headers, bytearray(), now, scope["state"][DISCONNECTED])
         client.requests += 1
@@ -83,6 +97,16 @@ class Admission:
             has_more = message["more_body"]
         if max(declared, len(call.body)) > limit:
             raise Problem(413, "too_large", f"the body exceeds {limit} bytes: send less at once")
+
+
+def _combined(pairs: list[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
+    """Return the headers by name. A list may be split over several lines."""
+    headers = dict(pairs)
+    if len(headers) < len(pairs):
+        for name, separator in _LISTS.items():
+            if name in headers:
+                headers[name] = separator.join(value for key, value in pairs if key == name)
+    return headers
 
 
 @functools.lru_cache(maxsize=64)

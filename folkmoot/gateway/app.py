@@ -1,19 +1,20 @@
-"""Assembles the routes, probes and middleware, and completes the OpenAPI document."""
+"""Assembles the routes, probes and middleware."""
 
 from typing import Any
 
 from fastapi import FastAPI, Request, Response
 from fastapi.middleware.cors import CORSMiddleware
-from pydantic import TypeAdapter
 from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp
 
 import folkmoot
+from folkmoot.gateway import openapi
 from folkmoot.gateway.admission import Admission
 from folkmoot.gateway.dispatch import Dispatcher
-from folkmoot.gateway.problems import MEDIA_TYPE, Problem, draining, problem_of
+from folkmoot.gateway.problems import Problem, draining, problem_of
 from folkmoot.gateway.reachability import Reachability
 from folkmoot.gateway.routes import (
+    cookies,
     counters,
     elections,
     grants,
@@ -26,7 +27,6 @@ from folkmoot.gateway.routes import (
     topics,
     transactions,
 )
-from folkmoot.gateway.schemas import ProblemDocument
 from folkmoot.gateway.state import Gateway
 
 _ROUTERS = (
@@ -43,6 +43,7 @@ _ROUTERS = (
     elections.router,
     registries.router,
     transactions.router,
+    cookies.router,
 )
 _ROUTES = tuple(route for router in _ROUTERS for route in router.routes)
 _DISPATCHER = Dispatcher(_ROUTES)
@@ -50,23 +51,10 @@ _DISPATCHER = Dispatcher(_ROUTES)
 
 class _Api(FastAPI):
     def openapi(self) -> dict[str, Any]:
-        """Describe errors as problems, and the token as optional."""
         if self.openapi_schema:
             return self.openapi_schema
         document = super().openapi()
-        schemas = document["components"]["schemas"]
-        del schemas["HTTPValidationError"], schemas["ValidationError"]
-        schemas["Problem"] = TypeAdapter(ProblemDocument).json_schema()
-        content = {MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}}
-        for path in document["paths"].values():
-            for operation in path.values():
-                operation["responses"].pop("422", None)
-                for status in ("4XX", "5XX"):
-                    operation["responses"][status] = {"description": "Error", "content": content}
-                operation.setdefault("security", []).append({})
-                for parameter in operation.get("parameters", ()):
-                    # A parameter can be omitted, but has no way to express null.
-                    parameter["schema"] |= parameter["schema"].pop("anyOf", [{}])[0]
+        openapi.complete(document)
         return document
 
 
@@ -93,7 +81,7 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
     @api.get("/readyz", tags=["probes"], operation_id="check_readiness")
     async def check_readiness() -> dict[str, str]:
         """Fails while the gateway is stopping, or cannot reach the cluster."""
-        if gateway.draining.done():
+        if gateway.interruptions.is_stopping:
             raise draining()
         if reachability and not gateway.clients.has_sessions:
             if not await reachability.check():
@@ -106,7 +94,9 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
     app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:
         exposed = ["ETag", "Retry-After"]
-        return CORSMiddleware(app, origins, ["*"], ["*"], expose_headers=exposed)
+        return CORSMiddleware(
+            app, origins, ["*"], ["*"], allow_credentials=True, expose_headers=exposed
+        )
     return app
 
 

@@ -6,6 +6,7 @@ FastAPI derives the OpenAPI document from the same signatures.
 """
 
 import inspect
+import re
 from collections.abc import Callable
 from typing import Annotated, Any, NotRequired, get_args
 from urllib.parse import parse_qsl, unquote
@@ -17,12 +18,14 @@ from typing_extensions import TypedDict
 
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import invalid
-from folkmoot.gateway.values import loads
+from folkmoot.gateway.values import NUMBER_FORMS, loads
 
 Caller = Annotated[Call, Depends(HTTPBearer(description="Required if the cluster uses TLS."))]
 """The first parameter of every handler. The dependency only documents the token."""
 
 _PRECONDITIONS = frozenset({b"if-match", b"if-none-match"})
+_EMPTY_BODY = re.compile(rb"(?:\xef\xbb\xbf)?\s*(?:(?:\{\s*\}|null)\s*)?")
+"""What some HTTP libraries send for a request without a body."""
 _ESCAPES = {",": "", ",.": ".", ",..": ".."}
 """HTTP clients remove "." and ".." from paths, even if they are percent-encoded.
 
@@ -30,7 +33,7 @@ An empty segment is usually an unset variable, so the empty key needs an escape 
 """
 _EXPECTED = {
     "fence": "a grant's `fence` field, such as 12.41 (not its `token` or `id`)",
-    "if_match": "one ETag, or *",
+    "if_match": "a list of ETags, or *",
     "last_event_id": "the `id` of an event",
 }
 """What the parameters that have a pattern accept."""
@@ -53,6 +56,7 @@ class Parameters:
                 self._headers[name.replace("_", "-").encode()] = name
             elif params.Path not in sources and name != "body":
                 self._query.append(name)
+        self._query.append("numbers")
         self._takes_body = "body" in fields
         self._unsupported = _PRECONDITIONS - self._headers.keys()
         shape = TypedDict("shape", fields)  # type: ignore[misc]
@@ -64,16 +68,20 @@ class Parameters:
             given = self._from_url(segments, query)
         except UnicodeDecodeError:
             raise invalid("the URL is not percent-encoded UTF-8") from None
+        if (numbers := given.pop("numbers", None)) is not None:
+            if numbers not in NUMBER_FORMS:
+                raise invalid(f"numbers is {numbers!r:.60}: expected `plain` or `tagged`")
+            call.to_json = NUMBER_FORMS[numbers]
         for header, name in self._headers.items():
             if header in call.headers:
                 given[name] = call.headers[header].decode("latin-1")
         for header in self._unsupported:
             if header in call.headers:
                 raise invalid(f"this operation does not support {header.decode()}: remove it")
-        if call.body:
-            if not self._takes_body:
-                raise invalid("this operation takes no body: put options in the query string")
+        if call.body and self._takes_body:
             given["body"] = loads(bytes(call.body))
+        elif call.body and not _EMPTY_BODY.fullmatch(call.body):
+            raise invalid("this operation takes no body: put options in the query string")
         try:
             return self._validate(given)
         except ValidationError as error:
@@ -85,8 +93,8 @@ class Parameters:
                 raise invalid(f"{place} is {first['input']!r:.60}: expected {expected}") from None
             raise invalid(f"{place:.200}: {first['msg']:.400}") from None
 
-    def _from_url(self, segments: dict[str, str], query: bytes) -> dict[str, object]:
-        given: dict[str, object] = {}
+    def _from_url(self, segments: dict[str, str], query: bytes) -> dict[str, Any]:
+        given: dict[str, Any] = {}
         for name, text in segments.items():
             if not text:
                 raise invalid(f"the {name} is empty: name one, or write `,` for the empty {name}")
@@ -94,7 +102,7 @@ class Parameters:
         if query:
             for name, text in parse_qsl(query.decode(), keep_blank_values=True, errors="strict"):
                 if name not in self._query:
-                    known = ", ".join(self._query) or "none"
+                    known = ", ".join(self._query)
                     raise invalid(f"unknown parameter {name!r:.60}: this operation takes {known}")
                 if name in given:
                     raise invalid(f"the parameter {name!r} is repeated: pass it once")

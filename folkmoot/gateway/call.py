@@ -3,9 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
 
-import anyio
 import attrs
 
 import folkmoot
@@ -13,6 +11,7 @@ from folkmoot.gateway.clients import Client
 from folkmoot.gateway.problems import Problem, draining
 from folkmoot.gateway.schemas import Applied
 from folkmoot.gateway.state import Gateway
+from folkmoot.gateway.values import NUMBER_FORMS, ToJson
 
 
 @attrs.define
@@ -27,6 +26,8 @@ class Call:
     disconnected: asyncio.Future[None]
     etag: str | None = None
     """Set by a handler, for the response."""
+    to_json: ToJson = NUMBER_FORMS["tagged"]
+    """Returns a value's JSON form, with numbers as the caller wants them."""
 
     @property
     def cluster(self) -> folkmoot.Cluster:
@@ -36,24 +37,16 @@ class Call:
     @contextmanager
     def interruptible(self, applied: Applied = "no") -> Iterator[None]:
         """Cancel a block if the caller disconnects or the gateway stops."""
-        causes = (self.disconnected, self.gateway.draining)
-        if any(cause.done() for cause in causes):
+        if self.disconnected.done() or self.gateway.interruptions.is_stopping:
             raise self.interruption()
-
-        def cancel(_: Any) -> None:
-            scope.cancel()
-
-        with anyio.CancelScope() as scope:
-            for cause in causes:
-                cause.add_done_callback(cancel)
-            try:
-                yield
-            finally:
-                for cause in causes:
-                    cause.remove_done_callback(cancel)
+        with self.gateway.interruptions.scope(self.disconnected) as scope:
+            yield
         if scope.cancelled_caught:
             raise self.interruption(applied)
 
     def interruption(self, applied: Applied = "no") -> Problem:
         """Return the problem for a request that was interrupted."""
-        return draining(applied)
+        if self.gateway.interruptions.is_stopping:
+            return draining(applied)
+        detail = "half-closing cancels a grant, wait or stream: keep the connection open both ways"
+        return Problem(400, "half_closed", detail, applied=applied)

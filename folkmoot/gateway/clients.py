@@ -14,7 +14,6 @@ import attrs
 import folkmoot
 from folkmoot import ConnectionState
 from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
-from folkmoot.core.types import GATEWAY_NAME_PREFIX
 from folkmoot.gateway.problems import draining, overloaded, unauthorized
 from folkmoot.gateway.quota import Quota
 from folkmoot.gateway.settings import Settings
@@ -38,7 +37,7 @@ class Client:
 
     def __init__(self, cluster: folkmoot.Cluster, quotas: Iterable[Quota]) -> None:
         self.cluster = cluster
-        self.body_bytes, self.streams, self.waiters, self.grants = quotas
+        self.body_bytes, self.streams, self.waiters = quotas
         self.requests = 0
         self.used_at = time.monotonic()
         self.open_resources: dict[str, Proxy] = {}
@@ -46,7 +45,7 @@ class Client:
     @property
     def is_idle(self) -> bool:
         """Whether closing the session would affect no caller."""
-        return not self.requests and not self.grants.used
+        return not self.requests
 
     @property
     def is_closed(self) -> bool:
@@ -73,7 +72,6 @@ class ClientPool:
             Quota("bytes of pending bodies", limits.pending_body_bytes),
             Quota("streams", limits.streams),
             Quota("waiters", limits.waiters),
-            Quota("grants", limits.grants),
         )
         self._clients: dict[str, Client] = {}
         self._verifying: dict[str, asyncio.Task[None]] = {}
@@ -106,7 +104,7 @@ class ClientPool:
                 await cluster.wait_ready(self._settings.client.connect_timeout_s)
 
     async def close(self) -> None:
-        """Close all sessions, which releases their grants."""
+        """Close all sessions."""
         self._closed.set()
         for task in self._verifying.values():
             task.cancel()
@@ -185,7 +183,8 @@ class ClientPool:
         settings, base = self._settings, self._settings.client
         config = attrs.evolve(
             base,
-            name=GATEWAY_NAME_PREFIX + (base.name or f"{socket.gethostname()}:{os.getpid()}"),
+            name="gateway " + (base.name or f"{socket.gethostname()}:{os.getpid()}"),
+            # It owns no grants, so a long timeout only lets requests outlast an outage.
             session_timeout_s=settings.max_ttl_s / (1 - base.drift_margin),
             operation_timeout_s=settings.timeout_s,
             tls=attrs.evolve(base.tls, token=token),

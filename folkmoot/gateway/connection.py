@@ -1,4 +1,8 @@
-"""Limits that uvicorn lacks: header size, slow senders, stalled readers and pipelining."""
+"""What uvicorn's connections lack.
+
+That is limits on their number, header size, slow senders, stalled readers and pipelining, and
+support for clients that half-close or use HTTP/1.0.
+"""
 
 import asyncio
 import time
@@ -11,18 +15,25 @@ from folkmoot.gateway.problems import Problem, invalid, overloaded
 from folkmoot.gateway.settings import Limits
 
 DISCONNECTED = "folkmoot.disconnected"
-"""In a request's `state`: a future that is done once its connection has closed."""
+"""In a request's `state`: a future that is done once the caller has closed or half-closed."""
+IS_EXCESS = "folkmoot.is_excess"
+"""In a request's `state`: whether its connection is beyond the limit."""
 _PIPELINE_MAX = 16
+_EXCESS_MAX = 128
+_EXCESS_S = 1.0
+"""A connection beyond the limit has this long to send one request, which may be a probe."""
 
 
 class Connection(HttpToolsProtocol):
     """One HTTP connection. A periodic check is cheaper than timers for each request."""
 
-    def __init__(self, limits: Limits, **options: Any) -> None:
+    def __init__(self, limits: Limits, excess: "dict[Connection, None]", **options: Any) -> None:
+        """`excess` is shared: the connections beyond the limit, oldest first."""
         super().__init__(**options)
         self._limits = limits
+        self._excess = excess
         self._disconnected: asyncio.Future[None] = self.loop.create_future()
-        self.app_state = {DISCONNECTED: self._disconnected}
+        self.app_state = {DISCONNECTED: self._disconnected, IS_EXCESS: False}
         self._receiving_since: float | None = time.monotonic()
         self._stalled_since: float | None = None
         self._header_bytes = 0
@@ -30,17 +41,30 @@ class Connection(HttpToolsProtocol):
         """Complete requests without a complete response. Negative after an early response."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Start the periodic check, and refuse a connection beyond the limit."""
+        """Start the periodic check, or the short life of a connection beyond the limit."""
         super().connection_made(transport)
-        self._check()
-        if len(self.connections) > self._limits.connections:
-            self._refuse(overloaded("connections", self._limits.connections))
+        if len(self.connections) - len(self._excess) <= self._limits.connections:
+            self._check()
+            return
+        self.app_state[IS_EXCESS] = True
+        self._excess[self] = None
+        self._timer = self.loop.call_later(_EXCESS_S, self.dismiss)
+        if len(self._excess) > _EXCESS_MAX:
+            next(iter(self._excess)).dismiss()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Interrupt the connection's waits and streams."""
         super().connection_lost(exc)
         self._timer.cancel()
+        self._excess.pop(self, None)
+        if not self._disconnected.done():
+            self._disconnected.set_result(None)
+
+    def eof_received(self) -> bool:  # type: ignore[override]
+        """Stay open for the response. Waits end, because the caller may have gone altogether."""
         self._disconnected.set_result(None)
+        is_complete = self._receiving_since is None
+        return self._unanswered > 0 and is_complete and self.scheme == "http"
 
     def data_received(self, data: bytes) -> None:
         """Parse in pieces, because the parser buffers a header of any length."""
@@ -83,6 +107,10 @@ class Connection(HttpToolsProtocol):
         """Start the request, unless it will be parsed again."""
         if not self.parser.should_upgrade():
             super().on_headers_complete()
+            if self.app_state[IS_EXCESS]:
+                self.cycle.keep_alive = False
+            if self.scope["http_version"] == "1.0":
+                _send_unchunked(self.cycle)
 
     def on_body(self, body: bytes) -> None:
         """Exempt the body from the header limit."""
@@ -102,6 +130,8 @@ class Connection(HttpToolsProtocol):
     def on_response_complete(self) -> None:
         """Count the response."""
         self._unanswered -= 1
+        if self._disconnected.done() and self._unanswered <= 0:
+            self.transport.close()
         super().on_response_complete()
 
     def resume_writing(self) -> None:
@@ -120,6 +150,12 @@ class Connection(HttpToolsProtocol):
             detail = f"the request did not arrive within {limit_s:g} s: send it again"
             self._refuse(Problem(408, "request_timeout", detail))
 
+    def dismiss(self) -> None:
+        """Refuse a connection beyond the limit, whatever it has sent."""
+        self._excess.pop(self, None)
+        self._refuse(overloaded("connections", self._limits.connections))
+        self.transport.abort()
+
     def _refuse(self, problem: Problem) -> None:
         # "Not applied" must not be mistaken for the response to an earlier request.
         if self._unanswered == 0 and not self.transport.is_closing():
@@ -128,3 +164,15 @@ class Connection(HttpToolsProtocol):
             head = STATUS_LINE[problem.status] + headers + b"connection: close\r\n\r\n"
             self.transport.write(head + response.body)
         self.transport.close()
+
+
+def _send_unchunked(cycle: Any) -> None:
+    """Make uvicorn end a response by closing the connection: HTTP/1.0 has no chunks."""
+    send = cycle.send
+
+    async def send_unchunked(message: Any) -> None:
+        cycle.chunked_encoding = False
+        cycle.expected_content_length = len(message.get("body", b""))
+        await send(message)
+
+    cycle.send = send_unchunked

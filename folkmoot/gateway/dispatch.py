@@ -5,6 +5,7 @@ much as the rest of a write, and its tracing would record grant IDs.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
@@ -48,6 +49,12 @@ class Dispatcher:
             response.raw_headers.append((b"etag", call.etag.encode()))
         return response
 
+    def is_stream(self, scope: Scope) -> bool:
+        """Whether a request asks for a stream."""
+        with suppress(Problem):
+            return _is_stream(self._find(scope["method"], scope["raw_path"].decode())[0])
+        return False
+
     def _find(self, method: str, path: str) -> tuple[Route, Parameters, dict[str, str]]:
         allowed: list[str] = []
         for route, methods, parameters in self._routes:
@@ -58,10 +65,14 @@ class Dispatcher:
         raise no_route(", ".join(allowed))
 
 
+def _is_stream(route: Route) -> bool:
+    return getattr(route, "response_class", None) is EventStream
+
+
 def _methods(route: Route) -> list[str]:
     """Every GET but a stream also serves HEAD, for which uvicorn omits the body."""
     methods = list(route.methods or ())
-    if "GET" in methods and getattr(route, "response_class", None) is not EventStream:
+    if "GET" in methods and not _is_stream(route):
         methods.append("HEAD")
     return methods
 

@@ -3,9 +3,11 @@
 import sys
 from typing import NamedTuple, Self
 
+from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.values import dumps
 
 HEARTBEAT = b": heartbeat\n\n"
+_RETRY_MS = 1000
 _ALL = sys.maxsize
 
 
@@ -31,6 +33,7 @@ def encode_event(kind: str, position: Position, data: dict[str, object]) -> byte
     return head + dumps({**data, "revision": position.revision}) + b"\n"
 
 
-def encode_problem(document: object) -> bytes:
+def encode_problem(problem: Problem) -> bytes:
     """Return the last event of a failed stream. It has no ID, so the stream can be resumed."""
-    return b"event: problem\ndata: " + dumps(document) + b"\n"
+    retry = b"retry: %d\n" % _RETRY_MS if problem.is_temporary else b""
+    return retry + b"event: problem\ndata: " + dumps(problem.document) + b"\n"

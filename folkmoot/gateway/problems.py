@@ -22,7 +22,6 @@ _STATUS: dict[type, int] = {
     folkmoot.CommandError: 409,
     folkmoot.ConditionFailed: 412,
     folkmoot.TooLarge: 413,
-    folkmoot.LimitExceeded: 429,
     folkmoot.ClosedError: 503,
     folkmoot.FolkmootError: 503,
     folkmoot.OutcomeUnknown: 504,
@@ -38,6 +37,21 @@ _CODEC_ADVICE = {
     'send a larger number like {"$float": "1e20"}',
 }
 """Replaces the client's advice, which is about Python types and arguments."""
+_LIMIT_ADVICE = (
+    (
+        re.compile(r"requested permits=(\d+), but the size is (\d+);.*"),
+        400,
+        r"count=\1 exceeds the size, \2: ask for fewer, or raise it with `folkmoot configure`",
+    ),
+    (
+        re.compile(r"requested (\d+) permits, but burst=(\d+);.*"),
+        400,
+        r"count=\1 exceeds the burst, \2: ask for fewer, or raise it with `folkmoot configure`",
+    ),
+    (re.compile(r"(this transaction may .*)"), 400, r"\1"),
+    (re.compile(r"with limit\(\)"), 429, "with `folkmoot configure`"),
+)
+"""Limits that need other advice. No retry helps with some, and libraries would repeat a 429."""
 _LEASE_LOST = (
     "the lease has expired or was revoked: stop the work that it guarded, and create another"
 )
@@ -71,6 +85,11 @@ class Problem(Exception):
             self.document["retry_after"] = retry_after
             self.headers["Retry-After"] = str(math.ceil(retry_after))
 
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the same request may succeed later."""
+        return self.status == 429 or (self.status >= 500 and self.status != 501)
+
     def response(self) -> Response:
         """Return the HTTP response."""
         return Response(dumps(self.document), self.status, self.headers, MEDIA_TYPE)
@@ -93,11 +112,20 @@ def problem_of(error: Exception) -> Problem:
             return Problem(409, error.code, f"{error.args[0]}; read it with ?codec=bytes")
         case folkmoot.UsageError() if found := _CANNOT_ENCODE.match(str(error)):
             return invalid(f"{found[1]} value: {_CODEC_ADVICE[found[2]]}")
+        case folkmoot.LimitExceeded():
+            return _limit_exceeded(str(error), error.code)
         case folkmoot.FolkmootError():
             status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
             applied: Applied = "unknown" if error.applied == "maybe" else error.applied
             return Problem(status, error.code, str(error), applied=applied)
     return Problem(500, "internal", "the gateway failed: see its log", applied="unknown")
+
+
+def _limit_exceeded(detail: str, code: str) -> Problem:
+    for pattern, status, advice in _LIMIT_ADVICE:
+        if pattern.search(detail):
+            return Problem(status, code, pattern.sub(advice, detail))
+    return Problem(429, code, detail)
 
 
 def no_route(allowed: str) -> Problem:
@@ -126,7 +154,7 @@ def overloaded(what: str, limit: int) -> Problem:
 
 
 def draining(applied: Applied = "no") -> Problem:
-    """Return the problem for a request that would delay shutdown."""
+    """Return the problem for a wait or stream that shutdown ends."""
     detail = "this gateway is stopping: retry on another one, where your grants are valid too"
     return Problem(503, "draining", detail, applied=applied, retry_after=1)
 

@@ -23,7 +23,7 @@ BigInteger = TypedDict("BigInteger", {"$int": Annotated[str, Field(pattern=r"^-?
 with_config(ConfigDict(extra="forbid"))(BigInteger)
 Integer = Annotated[int, Strict()] | BigInteger
 
-Name = Annotated[str, Path(min_length=1, description="The resource name, percent-encoded.")]
+Name = Annotated[str, Path(min_length=1, description="The resource name.")]
 Value = Annotated[Any, Body(description="Any JSON value. Tags: $bytes, $int, $float and $map.")]
 Codec = Annotated[CodecName | None, Query(description="Overrides the recorded codec.")]
 Fence = Annotated[

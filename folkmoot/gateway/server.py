@@ -59,7 +59,7 @@ async def serve(settings: Settings) -> AsyncIterator[Gateway]:
 
 
 async def _stop(gateway: Gateway, server: uvicorn.Server, serving: asyncio.Task[None]) -> None:
-    gateway.draining.set_result(None)
+    gateway.interruptions.stop()
     gateway.feeds.close()
     server.should_exit = True
     await asyncio.wait([serving], timeout=_FINISH_S)
@@ -90,7 +90,7 @@ def _reachability(settings: Settings) -> Reachability:
 
 def _configure(gateway: Gateway) -> uvicorn.Config:
     settings = gateway.settings
-    protocol: Any = partial(Connection, settings.limits)
+    protocol: Any = partial(Connection, settings.limits, {})
     config = uvicorn.Config(
         create_app(gateway, _reachability(settings) if gateway.clients.needs_token else None),
         http=protocol,

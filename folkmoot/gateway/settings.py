@@ -20,7 +20,6 @@ class Limits:
     pending_body_bytes: int = 32 << 20
     streams: int = 4096
     waiters: int = 2048
-    grants: int = 8192
     tokens: int = 256
     unverified_tokens: int = 32
     transfer_s: float = 15.0

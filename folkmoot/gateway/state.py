@@ -1,9 +1,8 @@
 """What all requests of one gateway share."""
 
-import asyncio
-
 from folkmoot.gateway.clients import ClientPool
 from folkmoot.gateway.feeds import Feeds
+from folkmoot.gateway.interruptions import Interruptions
 from folkmoot.gateway.resource_settings import SettingsReporter
 from folkmoot.gateway.settings import Settings
 
@@ -18,5 +17,4 @@ class Gateway:
         self.clients = ClientPool(settings)
         self.resource_settings = SettingsReporter()
         self.feeds = Feeds(settings.limits.heartbeat_s)
-        self.draining = asyncio.Future[None]()
-        """Done once shutdown has begun."""
+        self.interruptions = Interruptions()

@@ -21,7 +21,7 @@ _HEADERS = (
 
 
 class EventStream(Response):
-    """Server-Sent Events. An error before the first chunk is an ordinary error response."""
+    """Server-Sent Events. An error before the first chunk is raised."""
 
     media_type = "text/event-stream"
 
@@ -34,7 +34,7 @@ class EventStream(Response):
         self._has_started = False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Stream until the caller disconnects, the gateway drains or the source fails."""
+        """Stream until the caller disconnects, the gateway stops or the source fails."""
         last = b""
         try:
             with self._call.client.streams.hold(), self._call.interruptible():
@@ -43,7 +43,7 @@ class EventStream(Response):
         except (Problem, folkmoot.FolkmootError) as error:
             if not self._has_started:
                 raise
-            last = encode_problem(problem_of(error).document)
+            last = encode_problem(problem_of(error))
         await send({"type": "http.response.body", "body": last})
 
     async def _stream(self, send: Send) -> None:
@@ -66,7 +66,15 @@ def watch_stream(
 ) -> EventStream:
     """Return a watch's stream. One client's streams with equal keys share a feed."""
     position = Position.parse(last_event_id) if last_event_id else None
-    return EventStream(call, call.gateway.feeds.read((call.client, key), source, position))
+    feed = call.client, call.to_json, key
+    return EventStream(call, call.gateway.feeds.read(feed, source, position))
+
+
+def failed_stream(problem: Problem) -> Response:
+    """Return a stream of only a problem. An `EventSource` stops for good at any other status."""
+    response = Response(encode_problem(problem))
+    response.raw_headers += _HEADERS
+    return response
 
 
 def _unreachable() -> folkmoot.Unavailable:

@@ -1,8 +1,11 @@
 """Converts between JSON text and stored values, using the tags of export files."""
 
 import base64
+import codecs
 import json
 import math
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from folkmoot import Undecodable, UsageError
@@ -11,15 +14,17 @@ from folkmoot.primitives.values import json_form
 
 _encode = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
 
+ToJson = Callable[[object], Any]
+
 from_json = json_form.from_form
 
 
-def to_json(value: object) -> Any:
+def _to_json(to_form: ToJson, value: object) -> Any:
     """Return a value's JSON form. One bad value must not fail a whole listing or stream."""
     if isinstance(value, Undecodable):
         return {json_form.RAW: base64.b64encode(value.data).decode()}
     try:
-        return json_form.to_form(value, _survives_javascript)
+        return to_form(value)
     except RecursionError:
         return {"$error": "the value is nested too deeply: read it with ?codec=bytes"}
 
@@ -31,15 +36,25 @@ def _survives_javascript(number: float) -> bool:
     return math.isfinite(number) and not 2**53 <= abs(number) < 1e21
 
 
+NUMBER_FORMS: dict[str, ToJson] = {
+    "tagged": partial(_to_json, partial(json_form.to_form, is_safe=_survives_javascript)),
+    "plain": partial(_to_json, partial(json_form.to_form, int_max=math.inf)),
+}
+"""For each value of the option `numbers`, the function that returns a value's JSON form."""
+
+
 def dumps(document: object) -> bytes:
     """Return one line of JSON."""
     return (_encode(document) + "\n").encode()
 
 
 def loads(body: bytes) -> Any:
-    """Parse a request body. Raises UsageError."""
+    """Parse UTF-8, or UTF-16 with a BOM as PowerShell writes it. Raises UsageError."""
+    is_wide = body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        document = json_form.loads(body.decode())
+        document = json_form.loads(
+            body.decode("utf-16" if is_wide else "utf-8").removeprefix("\ufeff")
+        )
     except ValueError as error:
         raise UsageError(f"the body is not valid JSON (a string needs quotes): {error}") from None
     if body.count(b"[") + body.count(b"{") > NESTING_MAX:

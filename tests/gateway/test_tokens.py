@@ -151,6 +151,23 @@ async def test_grant_outlasts_the_session_of_its_token(secured, tokens):
         await api.ok(f"DELETE grants/{grant['id']}", headers=ann)
 
 
+async def test_cookie_opens_only_streams_on_any_gateway(secured, tokens):
+    async with secured() as first, secured() as second:
+        assert problem(await first.post("stream-cookie")) == REJECTED
+        response = await first.post("stream-cookie", headers=bearer(tokens["ann"]))
+        cookie, *attributes = response.headers["set-cookie"].split("; ")
+        assert set(attributes) == {"HttpOnly", "Secure", "SameSite=Strict"}
+        async with Api(second.gateway, headers={"Cookie": f"other=1; {cookie}"}) as browser:
+            async with browser.events("maps/private/events") as read:
+                assert (await read())[0] == "resync"
+            for line in ("GET maps/private", "GET maps/private/keys/events", "POST stream-cookie"):
+                assert problem(await browser.do(line)) == REJECTED
+            foreign = {"Origin": "https://other.test"}
+            assert problem(await browser.get("maps/private/events", headers=foreign))[0] == 403
+        response = await second.delete("stream-cookie", headers=bearer(tokens["ann"]))
+        assert response.headers["set-cookie"].startswith("folkmoot_stream=; Max-Age=0")
+
+
 async def test_bad_tokens_evict_nothing(secured, tokens):
     async with secured(tokens=1, unverified_tokens=2) as api:
         await api.ok("GET maps/open", headers=bearer(tokens["ann"]))

@@ -16,7 +16,7 @@ from folkmoot.gateway.schemas import (
     parse_fence,
 )
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import from_json
 
 router = router_for("counters")
 
@@ -31,13 +31,13 @@ class Reading(TypedDict):
 async def add_to_counter(call: Caller, name: Name, by: int = 1, fence: Fence = None) -> Reading:
     """Add to a counter, and return its new value."""
     counter = call.client.keep_open(call.cluster.counter(name))
-    return {"value": to_json(await counter.add(by, fence=parse_fence(fence)))}
+    return {"value": call.to_json(await counter.add(by, fence=parse_fence(fence)))}
 
 
 @router.get("/{name}")
 async def get_counter(call: Caller, name: Name) -> Reading:
     """Read a counter. It starts at 0."""
-    return {"value": to_json(await call.cluster.counter(name).get())}
+    return {"value": call.to_json(await call.cluster.counter(name).get())}
 
 
 @router.put("/{name}")
@@ -54,12 +54,13 @@ async def set_counter(
         await counter.set(value, fence=parse_fence(fence))
     elif not await counter.compare_and_set(if_value, value, fence=parse_fence(fence)):
         raise folkmoot.ConditionFailed(f"counter {name!r} is not {if_value}: read it again")
-    return {"value": to_json(value)}
+    return {"value": call.to_json(value)}
 
 
 @router.get("/{name}/events", response_class=EventStream)
 async def watch_counter(call: Caller, name: Name, last_event_id: LastEventId = None) -> EventStream:
     """Stream `resync` and `set` events."""
+    to_json = call.to_json
     source = Source.of(
         call.cluster.counter(name).watch,
         lambda change: ("set", {"value": to_json(change.value)}),

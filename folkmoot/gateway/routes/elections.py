@@ -22,7 +22,7 @@ from folkmoot.gateway.schemas import (
     Wait,
 )
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import ToJson, from_json
 
 router = router_for("elections")
 
@@ -65,7 +65,9 @@ async def campaign(
 @router.get("/{name}")
 async def get_leader(call: Caller, name: Name, codec: Codec = None) -> ElectionState:
     """Look up the leader."""
-    return {"leader": _leader(await call.cluster.election(name, codec=codec).leader())}
+    return {
+        "leader": _leader(call.to_json, await call.cluster.election(name, codec=codec).leader())
+    }
 
 
 @router.get("/{name}/events", response_class=EventStream)
@@ -74,20 +76,24 @@ async def watch_leader(
 ) -> EventStream:
     """Stream `resync`, `elected`, `proclaimed` and `vacant` events. Each has `leader`."""
     watch = call.cluster.election(name, codec=codec).watch
-    source = Source.of(watch, _change, lambda leader: {"leader": _leader(leader)})
+    to_json = call.to_json
+    source = Source.of(
+        watch, partial(_change, to_json), lambda leader: {"leader": _leader(to_json, leader)}
+    )
     return watch_stream(call, ("election", name, codec), source, last_event_id)
 
 
-def _leader(leader: folkmoot.Leader[Any] | None) -> Leader | None:
+def _leader(to_json: ToJson, leader: folkmoot.Leader[Any] | None) -> Leader | None:
     if leader is None:
         return None
     return {"token": leader.token, "value": to_json(leader.value), "client": leader.client}
 
 
 def _change(
+    to_json: ToJson,
     change: folkmoot.Elected[Any] | folkmoot.Proclaimed[Any] | folkmoot.Vacant,
 ) -> tuple[str, Data]:
     if isinstance(change, folkmoot.Vacant):
         return "vacant", {"leader": None, "cause": change.cause}
     kind = "elected" if isinstance(change, folkmoot.Elected) else "proclaimed"
-    return kind, {"leader": _leader(change.leader)}
+    return kind, {"leader": _leader(to_json, change.leader)}

@@ -1,10 +1,11 @@
 """Maps and values. A version is an ETag."""
 
 import base64
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 
 from fastapi import Header, Path, Query, Response
 from typing_extensions import TypedDict
@@ -28,17 +29,22 @@ from folkmoot.gateway.schemas import (
 )
 from folkmoot.gateway.settings import PAGE_KEYS_MAX
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import ToJson, from_json
 
 maps = router_for("maps")
 values = router_for("values")
 
 Key = Annotated[
-    str, Path(description="The key, percent-encoded. Slashes may stay. `,` is the empty key.")
+    str, Path(description="The key. It may contain slashes. In the URL, `,` is the empty key.")
 ]
+_TAG = r'((W/)?"[!#-~]*"|[1-9][0-9]{0,17})'
+_VERSION = re.compile(r"[1-9][0-9]{0,17}")
 IfMatch = Annotated[
     str | None,
-    Header(pattern=r'^(\*|"[1-9][0-9]{0,17}"|[1-9][0-9]{0,17})$', description="One ETag, or `*`."),
+    Header(
+        pattern=rf"^(\*|{_TAG}([ \t]*,[ \t,]*{_TAG})*)$",
+        description="Write only if the ETag is among these, or with `*` if there is a value.",
+    ),
 ]
 IfAbsent = Annotated[Literal["*"] | None, Header(description="Write only if there is no value.")]
 IfChanged = Annotated[str | None, Header(description="Return 304 if the ETag is among these.")]
@@ -112,7 +118,8 @@ async def delete_key(
 ) -> Deletion:
     """Delete a key."""
     proxy = call.client.keep_open(call.cluster.map(name))
-    return await _delete(partial(proxy.delete, key, fence=parse_fence(fence)), if_match)
+    delete = partial(proxy.delete, key, fence=parse_fence(fence))
+    return await _delete(delete, partial(proxy.entry, key), if_match)
 
 
 @maps.get("/{name}")
@@ -125,7 +132,8 @@ async def list_keys(
     codec: Codec = None,
 ) -> Page:
     """Read one page of keys and values. Large values make it shorter than `limit`."""
-    return await _page(call.cluster.map(name, codec=codec), prefix, _start_of(cursor), limit)
+    proxy = call.cluster.map(name, codec=codec)
+    return await _page(call.to_json, proxy, prefix, _start_of(cursor), limit)
 
 
 @maps.get("/{name}/events", response_class=EventStream)
@@ -139,16 +147,19 @@ async def watch_map(
 ) -> EventStream:
     """Stream `resync` (the first page), `set` and `deleted` events."""
     proxy = call.cluster.map(name, codec=codec)
-    watch = partial(proxy.watch, key=key, prefix=prefix)
+    watch, to_json = partial(proxy.watch, key=key, prefix=prefix), call.to_json
+    change = partial(_key_change, to_json)
 
     async def first_page() -> tuple[Data, int]:
-        page = await _page(proxy, prefix or "", "", PAGE_KEYS_MAX)
+        page = await _page(to_json, proxy, prefix or "", "", PAGE_KEYS_MAX)
         return dict(page), page["revision"]
 
     if key is None:
-        source = Source(watch, _key_change, first_page)
+        source = Source(watch, change, first_page)
     else:
-        source = Source.of(watch, _key_change, lambda found: {"items": _items(found), "next": None})
+        source = Source.of(
+            watch, change, lambda found: {"items": _items(to_json, found), "next": None}
+        )
     return watch_stream(call, ("map", name, key, prefix, codec), source, last_event_id)
 
 
@@ -187,9 +198,8 @@ async def delete_value(
     call: Caller, name: Name, fence: Fence = None, if_match: IfMatch = None
 ) -> Deletion:
     """Unset a value."""
-    return await _delete(
-        partial(call.cluster.value(name).delete, fence=parse_fence(fence)), if_match
-    )
+    proxy = call.cluster.value(name)
+    return await _delete(partial(proxy.delete, fence=parse_fence(fence)), proxy.entry, if_match)
 
 
 @values.get("/{name}/events", response_class=EventStream)
@@ -197,59 +207,75 @@ async def watch_value(
     call: Caller, name: Name, codec: Codec = None, last_event_id: LastEventId = None
 ) -> EventStream:
     """Stream `resync` (without `value` if it is unset), `set` and `deleted` events."""
-    watch = call.cluster.value(name, codec=codec).watch
-    source = Source.of(watch, _change, lambda found: {"value": to_json(found[""])} if found else {})
+    watch, to_json = call.cluster.value(name, codec=codec).watch, call.to_json
+    source = Source.of(
+        watch,
+        partial(_change, to_json),
+        lambda found: {"value": to_json(found[""])} if found else {},
+    )
     return watch_stream(call, ("value", name, codec), source, last_event_id)
 
 
-_Write = Callable[..., Awaitable[int]]
+R = TypeVar("R")
+_Write = Callable[..., Awaitable[R]]
 _Read = Callable[[], Awaitable[folkmoot.Entry[Any] | None]]
 
 
 async def _set(
-    call: Call, write: _Write, read: _Read, if_match: str | None, if_none_match: str | None
+    call: Call, write: _Write[int], read: _Read, if_match: str | None, if_none_match: str | None
 ) -> Written:
     if if_match and if_none_match:
         raise folkmoot.ConditionFailed("If-Match and If-None-Match cannot both hold: send one")
-    if if_match == "*":
-        revision = await _replace(write, read)
+    if if_match:
+        revision = await _if_matching(write, read, if_match)
     else:
-        revision = await write(if_version=0 if if_none_match else _version(if_match))
+        revision = await write(if_version=0 if if_none_match else None)
     call.etag = f'"{revision}"'
     return {"revision": revision}
 
 
-async def _replace(write: _Write, read: _Read) -> int:
+async def _if_matching(write: _Write[R], read: _Read, if_match: str) -> R:
+    """Write if the version is one of those in a header.
+
+    A weak tag matches too. Versions are exact, and only a compressing proxy has weakened it.
+    """
+    tags = (tag.removeprefix("W/").strip('"') for tag, _ in re.findall(_TAG, if_match))
+    versions = {int(tag) for tag in tags if _VERSION.fullmatch(tag)}
+    if len(versions) == 1:
+        return await write(if_version=versions.pop())
     for _ in range(_REPLACE_ATTEMPTS):
         if (entry := await read()) is None:
             raise folkmoot.ConditionFailed("If-Match failed: there is no value")
+        if if_match != "*" and entry.version not in versions:
+            raise folkmoot.ConditionFailed(f'If-Match failed: the ETag is "{entry.version}"')
         with suppress(folkmoot.ConditionFailed):
             return await write(if_version=entry.version)
     raise folkmoot.Overloaded("other clients keep changing the value: retry")
 
 
-async def _delete(delete: Callable[..., Awaitable[object]], if_match: str | None) -> Deletion:
-    deleted = bool(await delete(if_version=_version(if_match)))
+async def _delete(delete: _Write[object], read: _Read, if_match: str | None) -> Deletion:
+    if if_match is None or if_match == "*":
+        deleted = bool(await delete())
+    else:
+        deleted = bool(await _if_matching(delete, read, if_match))
     if if_match and not deleted:
         raise folkmoot.ConditionFailed("If-Match failed: there is no value")
     return {"deleted": deleted}
-
-
-def _version(if_match: str | None) -> int | None:
-    return None if if_match is None or if_match == "*" else int(if_match.strip('"'))
 
 
 def _entry(call: Call, entry: folkmoot.Entry[Any], if_none_match: str | None) -> Entry | Response:
     call.etag = f'"{entry.version}"'
     if if_none_match and (if_none_match == "*" or call.etag in if_none_match):
         return Response(status_code=304)
-    return {"value": to_json(entry.value), "version": entry.version, "ttl": entry.ttl}
+    return {"value": call.to_json(entry.value), "version": entry.version, "ttl": entry.ttl}
 
 
-async def _page(proxy: folkmoot.Map[Any], prefix: str, start: str, limit: int) -> Page:
+async def _page(
+    to_json: ToJson, proxy: folkmoot.Map[Any], prefix: str, start: str, limit: int
+) -> Page:
     page = await proxy.page(prefix=prefix, start=start, limit=limit)
     cursor = None if page.next is None else _cursor_of(page.next)
-    return {"items": _items(page.items), "next": cursor, "revision": page.revision}
+    return {"items": _items(to_json, page.items), "next": cursor, "revision": page.revision}
 
 
 def _cursor_of(start: str) -> str:
@@ -265,16 +291,20 @@ def _start_of(cursor: str) -> str:
     raise invalid(f"cursor is {cursor!r:.60}: pass a page's `next`, and stop when that is null")
 
 
-def _items(found: dict[str, Any]) -> list[Item]:
+def _items(to_json: ToJson, found: dict[str, Any]) -> list[Item]:
     return [{"key": key, "value": to_json(value)} for key, value in found.items()]
 
 
-def _change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
+def _change(
+    to_json: ToJson, change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]
+) -> tuple[str, Data]:
     if isinstance(change, folkmoot.Changed):
         return "set", {"value": to_json(change.value)}
     return "deleted", {"reason": change.reason}
 
 
-def _key_change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
-    kind, data = _change(change)
+def _key_change(
+    to_json: ToJson, change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]
+) -> tuple[str, Data]:
+    kind, data = _change(to_json, change)
     return kind, {"key": change.key, **data}

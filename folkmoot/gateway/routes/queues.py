@@ -22,7 +22,7 @@ from folkmoot.gateway.schemas import (
     Wait,
     parse_fence,
 )
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import from_json
 
 router = router_for("queues")
 
@@ -86,7 +86,7 @@ async def take_item(
     request = partial(queue.obtain, request_key=request_key)
     options = Options(wait, ttl, lease, keep_place, request_key, is_exclusive=False)
     task, granted = await acquire(call, request, options, f"queue {name!r} has no item ready")
-    return {**granted, "item": task.id, "attempt": task.attempt, "value": to_json(task.value)}
+    return {**granted, "item": task.id, "attempt": task.attempt, "value": call.to_json(task.value)}
 
 
 @router.get("/{name}")

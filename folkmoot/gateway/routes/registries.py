@@ -20,11 +20,11 @@ from folkmoot.gateway.schemas import (
     Name,
 )
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import ToJson, from_json
 
 router = router_for("registries")
 
-Service = Annotated[str, Path(min_length=1, description="The service name, percent-encoded.")]
+Service = Annotated[str, Path(min_length=1, description="The service name.")]
 
 
 class NewInstance(BaseModel, extra="forbid", strict=True):
@@ -83,7 +83,7 @@ async def list_instances(
 ) -> Instances:
     """List the healthy instances of a service, or with `unhealthy` all of them."""
     found = await call.cluster.registry(name).instances(service, unhealthy=unhealthy)
-    return {"instances": [_instance(one) for one in found]}
+    return {"instances": [_instance(call.to_json, one) for one in found]}
 
 
 @router.get("/{name}")
@@ -97,26 +97,29 @@ async def watch_service(
     call: Caller, name: Name, service: Service, last_event_id: LastEventId = None
 ) -> EventStream:
     """Stream `resync`, `set` and `deleted` events. `key` identifies an instance."""
-    source = Source.of(partial(call.cluster.registry(name).watch, service), _change, _state)
+    watch = partial(call.cluster.registry(name).watch, service)
+    source = Source.of(watch, partial(_change, call.to_json), partial(_state, call.to_json))
     return watch_stream(call, ("registry", name, service), source, last_event_id)
 
 
-def _instance(instance: folkmoot.Instance) -> Instance:
+def _instance(to_json: ToJson, instance: folkmoot.Instance) -> Instance:
     metadata = {key: to_json(value) for key, value in instance.metadata.items()}
     return {"address": instance.address, "metadata": metadata, "healthy": instance.is_healthy}
 
 
-def _state(found: dict[str, object]) -> Data:
+def _state(to_json: ToJson, found: dict[str, object]) -> Data:
     return {
         "instances": [
-            {"key": key, **_instance(one)}
+            {"key": key, **_instance(to_json, one)}
             for key, one in found.items()
             if isinstance(one, folkmoot.Instance)
         ]
     }
 
 
-def _change(change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]) -> tuple[str, Data]:
+def _change(
+    to_json: ToJson, change: folkmoot.Changed[Any] | folkmoot.Deleted[Any]
+) -> tuple[str, Data]:
     if isinstance(change, folkmoot.Changed) and isinstance(change.value, folkmoot.Instance):
-        return "set", {"key": change.key, **_instance(change.value)}
+        return "set", {"key": change.key, **_instance(to_json, change.value)}
     return "deleted", {"key": change.key}

@@ -18,7 +18,7 @@ from folkmoot.gateway.schemas import (
     parse_fence,
 )
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import ToJson, from_json
 
 router = router_for("topics")
 
@@ -47,7 +47,7 @@ async def subscribe(
     last_event_id: LastEventId = None,
 ) -> EventStream:
     """Stream `message` events. `ready` gives a new reader an ID, and `resync` marks a gap."""
-    source = _Messages(call.cluster.topic(name, codec=codec))
+    source = _Messages(call.cluster.topic(name, codec=codec), call.to_json)
     after = last_event_id or (None if since is None else str(since))
     return watch_stream(call, ("topic", name, codec), source, after)
 
@@ -55,12 +55,13 @@ async def subscribe(
 class _Messages:
     """A topic as the source of a feed. Readers that are behind replay its retained messages."""
 
-    def __init__(self, topic: folkmoot.Topic[Any]) -> None:
+    def __init__(self, topic: folkmoot.Topic[Any], to_json: ToJson) -> None:
+        self._to_json = to_json
         self._topic = topic
         self.watch = topic.subscribe
 
     def describe_change(self, message: folkmoot.Message[Any]) -> tuple[str, Data]:
-        return "message", {"value": to_json(message.value)}
+        return "message", {"value": self._to_json(message.value)}
 
     async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
         async with self._topic.subscribe() as live:

@@ -23,7 +23,7 @@ from folkmoot.gateway.schemas import (
     parse_fence,
 )
 from folkmoot.gateway.settings import OPERATIONS_MAX
-from folkmoot.gateway.values import from_json, to_json
+from folkmoot.gateway.values import from_json
 
 router = router_for("transactions")
 
@@ -160,7 +160,7 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
         raise _rejection(error, body, outcomes) from None
     for task in tasks.values():
         task.finished()
-    return {"results": [to_json(outcome.value) for outcome in outcomes]}
+    return {"results": [call.to_json(outcome.value) for outcome in outcomes]}
 
 
 async def _acknowledged_tasks(call: Call, operations: Operations) -> dict[str, DetachedTask]:

@@ -28,22 +28,32 @@ RAW = "$raw"
 _EXACT_INT_MAX = (1 << 53) - 1
 
 
-def to_form(value: object, is_safe: Callable[[float], bool] = math.isfinite) -> Any:
-    """Return plain data as data that strict JSON can carry. Floats get a tag unless `is_safe`."""
+def to_form(
+    value: object,
+    is_safe: Callable[[float], bool] = math.isfinite,
+    int_max: float = _EXACT_INT_MAX,
+) -> Any:
+    """Return plain data as data that strict JSON can carry.
+
+    Floats get a tag unless `is_safe`, and integers get one beyond `int_max`.
+    """
     if isinstance(value, bytes):
         return {"$bytes": base64.b64encode(value).decode()}
-    if isinstance(value, int) and abs(value) > _EXACT_INT_MAX:
+    if isinstance(value, int) and abs(value) > int_max:
         return {"$int": str(value)}
     if isinstance(value, float) and not is_safe(value):
         return {"$float": str(value)}
     if isinstance(value, list | tuple):
-        return [to_form(item, is_safe) for item in value]
+        return [to_form(item, is_safe, int_max) for item in value]
     if not isinstance(value, dict):
         return value
     if _tag(value) is None and all(isinstance(key, str) for key in value):
-        return {key: to_form(item, is_safe) for key, item in value.items()}
+        return {key: to_form(item, is_safe, int_max) for key, item in value.items()}
     return {
-        "$map": [[to_form(key, is_safe), to_form(item, is_safe)] for key, item in value.items()]
+        "$map": [
+            [to_form(key, is_safe, int_max), to_form(item, is_safe, int_max)]
+            for key, item in value.items()
+        ]
     }
 
 

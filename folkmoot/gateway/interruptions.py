@@ -1,0 +1,56 @@
+"""Cancels waits and streams when their caller disconnects, or when the gateway stops.
+
+Ending one costs about as much as a request. A proxy that restarts drops thousands at once, so they
+are ended a few at a time, and renewals get their turn in between.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import anyio
+
+_BATCH = 16
+_PAUSE_S = 0.002
+
+
+class Interruptions:
+    """The blocks of one gateway that can be interrupted."""
+
+    def __init__(self) -> None:
+        self.is_stopping = False
+        self._running: set[anyio.CancelScope] = set()
+        self._abandoned: deque[anyio.CancelScope] = deque()
+        self._timer: asyncio.TimerHandle | None = None
+
+    @contextmanager
+    def scope(self, disconnected: asyncio.Future[None]) -> Iterator[anyio.CancelScope]:
+        """Run a block in a cancel scope. Neither cause may have occurred yet."""
+
+        def abandon(_: object) -> None:
+            self._abandoned.append(scope)
+            if self._timer is None:
+                self._cancel_some()
+
+        with anyio.CancelScope() as scope:
+            self._running.add(scope)
+            disconnected.add_done_callback(abandon)
+            try:
+                yield scope
+            finally:
+                disconnected.remove_done_callback(abandon)
+                self._running.remove(scope)
+
+    def stop(self) -> None:
+        """Cancel all blocks."""
+        self.is_stopping = True
+        for scope in self._running:
+            scope.cancel()
+
+    def _cancel_some(self) -> None:
+        self._timer = None
+        if self._abandoned:
+            for _ in range(min(_BATCH, len(self._abandoned))):
+                self._abandoned.popleft().cancel()
+            self._timer = asyncio.get_running_loop().call_later(_PAUSE_S, self._cancel_some)
