@@ -42,6 +42,7 @@ from folkmoot.api.transaction import Transaction
 from folkmoot.api.url import SCHEME, shared_path
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
 from folkmoot.core.client.deadline import Deadline, Retry
+from folkmoot.core.client.session_proofs import SessionProofs
 from folkmoot.core.client.stats import ClientStats, stats_of
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.diagnostics import loggers
@@ -54,7 +55,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.types import ConnectionState, Duration
+from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
 from folkmoot.primitives.base.lease import (
     Lease,
     LeaseInfo,
@@ -244,6 +245,8 @@ class Cluster:
             elif self._addresses is not None:
                 transport = await stack.enter_async_context(self._transport())
                 self._client.use(self._addresses, transport)
+                if self._shared_dir and self._client.config.session_lifetime == "process":
+                    self._client.proofs = SessionProofs(self._shared_dir)
             else:
                 from folkmoot.node import Node  # servers only where one is embedded
 
@@ -869,13 +872,21 @@ class Cluster:
         """
         return self._client.states()
 
+    @property
+    def session_lifetime(self) -> SessionLifetime | None:
+        """The current session's lifetime, `"heartbeat"` or `"process"`, or `None` without one.
+
+        It is `"process"` only if that was requested and the server can verify it.
+        """
+        return self._client.session_lifetime
+
     def session_remaining(self) -> float:
         """Return how long the cluster has confirmed that the session will not time out.
 
         Each acknowledged write or heartbeat extends this time. It allows for clock drift.
 
         Returns:
-            A number of seconds, or 0 if there is no session.
+            A number of seconds, 0 if there is no session, or infinity with the process lifetime.
         """
         return self._client.session_remaining()
 
@@ -902,6 +913,13 @@ class Cluster:
     def again(self) -> Cluster:
         """Return a new, unstarted `Cluster` with the same addresses and settings."""
         config = self._client.config
+        return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
+
+    def _with_process_lifetime(self) -> Cluster | None:
+        """Return an unstarted copy with the process lifetime, if that would change anything."""
+        if self._shared_dir is None or self._client.config.session_lifetime == "process":
+            return None
+        config = attrs.evolve(self._client.config, session_lifetime="process")
         return Cluster(self._addresses, self._data_dir, machines=self._machines, config=config)
 
     # the directory, and the servers

@@ -64,8 +64,8 @@ class LostSession:
     ended_at: float
     why: str
     """One of `"closed"`, `"expired"`, `"unread"` (events were not consumed), `"offered"` (a
-    hand-over expired), `"rights revoked"`, `"ended by an operator"` and `"restored"` (from a
-    backup).
+    hand-over expired), `"process exited"`, `"rights revoked"`, `"ended by an operator"` and
+    `"restored"` (from a backup).
     """
     reports: tuple[Report, ...]
 
@@ -90,6 +90,8 @@ class LostSession:
             return "it closed its session, which released all its grants"
         if self.why == "unread":
             return "it did not consume its events, so the servers ended its session"
+        if self.why == "process exited":
+            return "its process exited, or closed the client while it could not reach the server"
         if self.why == "rights revoked":
             return (
                 "an administrator revoked a permission that it was using, which ended its session"

@@ -30,6 +30,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import explained, warn
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.state.machine import Machine
+from folkmoot.core.types import SessionLifetime
 
 logger = loggers.general
 
@@ -43,6 +44,7 @@ def open(
     tls: str | os.PathLike[str] | None = "",
     token: str = "",
     require_url: bool = False,
+    session_lifetime: SessionLifetime | None = None,
 ) -> Cluster:
     """Create a cluster client. No I/O happens until you enter it with `async with`.
 
@@ -65,14 +67,17 @@ def open(
         token: A `CLUSTER:SECRET` token to use instead of a client certificate; `tls` then needs
             only `ca.crt`. The default is `FOLKMOOT_TLS_TOKEN`.
         require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
+        session_lifetime: With `"process"`, a session on `shared://` keeps its grants through any
+            stall, and loses them as soon as the process exits. The default is that of `config`,
+            normally `"heartbeat"`.
 
     Returns:
         The cluster, not yet started.
 
     Raises:
         UsageError: `url`, `machines` or `config` is invalid.
-        ConfigError: An environment variable is invalid, or the token is malformed or given without
-            `tls`.
+        ConfigError: An environment variable or `session_lifetime` is invalid, or the token is
+            malformed or given without `tls`.
     """
     if not isinstance(config, ClientConfig | None):
         raise UsageError(f"config={config!r:.80}: write config=folkmoot.ClientConfig(...)")
@@ -92,6 +97,8 @@ def open(
     addresses, directory = place_of(url, f"open({url!r})")
     is_explicit = config is not None
     config = _with_arguments(config or _config_of_environment(), name, tls, token)
+    if session_lifetime is not None:
+        config = attrs.evolve(config, session_lifetime=session_lifetime)
     if is_explicit and _has_variables():
         uses_tls = addresses is not None and shared_path(addresses[0]) is None
         _check_explicit(url, config, uses_tls=uses_tls)

@@ -13,13 +13,13 @@ from __future__ import annotations
 import importlib
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any
+from typing import Any, get_args
 
 import attrs
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import NodeId, SessionLifetime
 
 _TRAVELS = 16 << 20
 """The largest bound of whatever travels in one frame: a link between members closes at 64 MiB
@@ -50,6 +50,14 @@ def _text(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
     if not isinstance(value, str):
         raise ConfigError(
             f"{type(instance).__name__}.{attribute.name} is {value!r}: expected a string"
+        )
+
+
+def _lifetime(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
+    if value not in get_args(SessionLifetime):
+        raise ConfigError(
+            f"{type(instance).__name__}.{attribute.name} is {value!r}: expected 'heartbeat' or "
+            "'process'"
         )
 
 
@@ -491,6 +499,9 @@ class ClientConfig:
     )
     """The cluster expires the session after this long without a heartbeat. The client stops
     guarded code before then."""
+    session_lifetime: str = attrs.field(default="heartbeat", validator=_lifetime)
+    """`heartbeat` or `process`. With `process`, a session on `shared://` does not time out: it
+    lasts until the process exits or the client closes. Other URLs always use heartbeats."""
     drift_margin: float = _number(0.1, 0.0, 0.5)
     """Fraction of the session timeout by which the client's deadline precedes the cluster's, to
     allow for clock drift and scheduling delays."""

@@ -8,13 +8,15 @@ from __future__ import annotations
 import datetime
 import enum
 import sys
-from typing import Any, NewType
+from typing import Any, Literal, NewType
 
 from folkmoot.core.errors import UsageError
 
 Duration = float | datetime.timedelta
 """A number of seconds or a `timedelta`. Accepted for every timeout, TTL and delay."""
 
+SessionLifetime = Literal["heartbeat", "process"]
+"""What a session lasts as long as: its client's heartbeats, or its client's process."""
 
 DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""

@@ -19,6 +19,7 @@ from folkmoot.api import opening as _opening
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.diagnostics.usage_hints import explained
 from folkmoot.core.state.machine import Machine
+from folkmoot.core.types import SessionLifetime
 from folkmoot.sync import generated
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.campaign import Campaign
@@ -70,6 +71,7 @@ def open(
     tls: str | os.PathLike[str] | None = "",
     token: str = "",
     require_url: bool = False,
+    session_lifetime: SessionLifetime | None = None,
 ) -> Cluster:
     """Create a blocking cluster client that all threads can share.
 
@@ -85,13 +87,15 @@ def open(
         tls: The directory with the client's certificates.
         token: A `CLUSTER:SECRET` token to use instead of a client certificate.
         require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
+        session_lifetime: With `"process"`, a session on `shared://` keeps its grants through any
+            stall, and loses them as soon as the process exits.
 
     Returns:
         The cluster, not yet started.
 
     Raises:
         UsageError: An argument is invalid.
-        ConfigError: An environment variable or the token is invalid.
+        ConfigError: An environment variable, `session_lifetime` or the token is invalid.
     """
     return Cluster(
         _opening.open(
@@ -102,6 +106,7 @@ def open(
             tls=tls,
             token=token,
             require_url=require_url,
+            session_lifetime=session_lifetime,
         )
     )
 

@@ -138,6 +138,11 @@ class ClusterBase:
                     self._session.is_closed = session.is_closed  # it was closed while it started
         return self._session
 
+    @property
+    def _async(self) -> AsyncCluster:
+        """The counterpart, in this process."""
+        return self.session().cluster
+
     @staticmethod
     def _for_fork(session: Session) -> AsyncCluster:
         if session.cluster.is_embedded:

@@ -312,7 +312,10 @@ def client_config(base: ClientConfig, session_timeout_s: float, grace_s: float) 
             f"must be at most {GRACE_SHARE_MAX * session_timeout_s:g}"
         )
     return attrs.evolve(
-        base, session_timeout_s=session_timeout_s, drift_margin=DRIFT_MARGIN + share
+        base,
+        session_timeout_s=session_timeout_s,
+        session_lifetime="heartbeat",  # if this process is killed, its command needs time to end
+        drift_margin=DRIFT_MARGIN + share,
     )
 
 

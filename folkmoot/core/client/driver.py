@@ -16,7 +16,7 @@ from abc import ABC, abstractmethod
 from asyncio import CancelledError
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 from weakref import WeakValueDictionary
@@ -29,6 +29,7 @@ from folkmoot.core.client.connections import Connections
 from folkmoot.core.client.observers import ConnectionReady, StateChanges
 from folkmoot.core.client.open_transactions import OpenTransactions
 from folkmoot.core.client.process_check import LoopOwner, default_name
+from folkmoot.core.client.session_proofs import SessionProofs
 from folkmoot.core.client.telemetry import Recorder, Telemetry
 from folkmoot.core.client.unreported import UnreportedLosses
 from folkmoot.core.config import ClientConfig, LimitsConfig
@@ -51,7 +52,7 @@ from folkmoot.core.session.requests import Request, RequestTable
 from folkmoot.core.session.resources import Target
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
-from folkmoot.core.types import ConnectionState, Duration, seconds
+from folkmoot.core.types import ConnectionState, Duration, SessionLifetime, seconds
 from folkmoot.transport.link import Transport
 from folkmoot.transport.shelter import SHELTER, shelter_task
 
@@ -92,6 +93,8 @@ class SessionDriver(ABC, Generic[Handle]):
         """Set it before the first resource is asked for."""
         self.recorder: Recorder | None = None
         """Set it before the client is entered."""
+        self.proofs: SessionProofs | None = None
+        """Set it before the client is entered, to request the process lifetime."""
         self.name = (self.config.name or default_name())[:_NAME_CHARACTERS_MAX]
         self._transport = transport
         self.core = SessionClient(
@@ -236,6 +239,13 @@ class SessionDriver(ABC, Generic[Handle]):
         """The session's id; 0 while there is none that may own anything."""
         session = self.core.session
         return 0 if session.doomed else session.id
+
+    @property
+    def session_lifetime(self) -> SessionLifetime | None:
+        """The lifetime that the server gave the current session, or None without a session."""
+        if not self._running or self._home.is_fork or not self.session_id:
+            return None
+        return "heartbeat" if self.core.signs.can_time_out else "process"
 
     def is_overdue(self) -> bool:
         """Whether the current session has passed its local deadline. See `has_expired`."""
@@ -433,6 +443,12 @@ class SessionDriver(ABC, Generic[Handle]):
         if self._timeouts.add(self._now() + timeout_s, pending) and self._timeouts.due < self._due:
             self._wakeup.set()
 
+    def release_scope(self) -> AbstractContextManager[object]:
+        """Return a shield for awaiting a release, which lasts at most about a session timeout."""
+        if self.core.signs.can_time_out:
+            return self.scope_type(shield=True)
+        return real_time.move_on_after(self.config.session_timeout_s, shield=True)
+
     @staticmethod
     def new_secret(size_bytes: int) -> bytes:
         """Return random bytes that nobody can predict."""
@@ -504,6 +520,8 @@ class SessionDriver(ABC, Generic[Handle]):
                 self._attachments.forget()
             core.abandon("the client was left", self._now())
             self._perform(core.effects(self._now()))
+            if self.proofs is not None:
+                self.proofs.close()
             self._closed.set_result(None)
 
     def _next_due(self) -> float:
@@ -513,7 +531,7 @@ class SessionDriver(ABC, Generic[Handle]):
         """Say that the event loop stood still for long: the common way to lose a lock."""
         timeout_s = self.config.session_timeout_s
         self.core.stood_still(self._turned_at, stood_s)
-        if stood_s >= timeout_s / 3 and self.core.session.owns:
+        if stood_s >= timeout_s / 3 and self.core.local_deadline != NEVER:
             logger.warning(
                 "the event loop stalled for %.1f s; after %g s locks and leaderships are lost. "
                 "Either the process was paused, or a call kept the GIL (run it in another "
@@ -576,7 +594,11 @@ class SessionDriver(ABC, Generic[Handle]):
         self._issued_at_turn = core.pipeline.issued
         if now >= self._timeouts.due:
             self._timeouts.run(now)
+        if self.proofs is not None and self._running:
+            self.proofs.follow(core.session)
         self._perform(core.effects(now))
+        if self.proofs is not None and not self.stopped_blocks:
+            self.proofs.release_ended()
         return now
 
     def _perform(self, effects: SessionEffects) -> None:

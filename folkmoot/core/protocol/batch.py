@@ -77,6 +77,8 @@ class Kind(enum.IntEnum):
     """A member says what it found of machines that failed (core/state/fault_votes.py)."""
     LOSS_REPORT = 11
     """Somebody says what he saw of a session that was lost (core/state/journal.py)."""
+    PROCESS_EXIT = 12
+    """The proof of a session with the process lifetime has ended (feature level 4)."""
 
 
 @attrs.define

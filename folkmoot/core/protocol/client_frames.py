@@ -29,6 +29,7 @@ has a `LeaseScope` in place of the fence (see `lease_scope.py`).
 from __future__ import annotations
 
 import enum
+import hashlib
 import struct
 from collections.abc import Sequence
 from typing import Any, NoReturn
@@ -49,6 +50,8 @@ DIRECTORY = 0
 """The resource id of the directory itself."""
 RESUMED = 0
 """In KEPT: the sign of life that was acknowledged is the connection's RESUME_SESSION."""
+NO_TIMEOUT_MS = 0
+"""In SESSION: the session has the process lifetime."""
 QUESTION = 0
 """The request id of the read that only shows whether a server serves; others begin at 1."""
 QUESTION_BODY = pack([QUESTION, "linearizable", 0, 0, [[DIRECTORY, "count", []]]])
@@ -138,7 +141,8 @@ REFUSED         error code, message; the connection closes behind it
 OPEN_SESSION    secret (16 random bytes, made by the client: repeating it opens no second session),
                 timeout ms, client name
 RESUME_SESSION  session id, secret, last event index received, first unanswered sequence
-SESSION         session id, timeout ms, applied index, last applied sequence
+SESSION         session id, timeout ms (NO_TIMEOUT_MS only for a client that has made a process
+                proof), applied index, last applied sequence
 CLOSE_SESSION   session id
 SESSION_ENDED   session id, reason ("expired", "closed", "restored", "unknown"), index (0: unknown)
 RESULTS         first sequence, index of the last, values, errors: [[offset, code, message, data],
@@ -178,6 +182,11 @@ _SMALL = frozenset(
 def encode(frame_type: FrameType, *fields: object) -> bytes:
     """One frame with a msgpack array as its body."""
     return encode_frame(frame_type, pack(fields))
+
+
+def hash_secret(secret: bytes) -> bytes:
+    """What the log keeps of a session's secret: enough to compare, not enough to resume."""
+    return hashlib.sha256(secret).digest()
 
 
 def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:

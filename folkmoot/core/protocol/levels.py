@@ -19,7 +19,7 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
     2               machines may publish events of any kind; an entry may own over 65,536 items
     3               resources record the codec of their values; keys can expire by wall time;
                     sessions are reserved for operators
-    4               leases
+    4               leases; sessions with the process lifetime
 
 A machine may also gain a command, a parameter or a setting in the same version. So beside the
 levels the configuration lists the CALLS that all members have, each as a checksum. They change

@@ -55,6 +55,7 @@ _CONSENSUS = 32
 _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
     Kind.OPEN_SESSION: (decode_open, SMALL_BYTES_MAX),
     Kind.CLOSE_SESSION: (decode_session_id, SMALL_BYTES_MAX),
+    Kind.PROCESS_EXIT: (decode_session_id, SMALL_BYTES_MAX),
     Kind.FINDINGS: (decode_findings, 4 * SMALL_BYTES_MAX),
     Kind.LOSS_REPORT: (decode_loss_report, SMALL_BYTES_MAX),
     Kind.KEEP_ALIVE: (decode_keep_alive, 1 << 30),

@@ -299,6 +299,10 @@ class OutstandingCommands:
         """Take what somebody says of a session that was lost. It is routed once."""
         self.first["loss", session_id] = group
 
+    def add_process_exit(self, session_id: int, group: Group) -> None:
+        """Take the report that a session's process has exited. It is routed once."""
+        self.first["exit", session_id] = group
+
     def take(self, route: object, now: float, *, is_full: bool = False) -> list[Group]:
         """Groups to route now: what has arrived, and whatever has to be routed again.
 

@@ -64,6 +64,7 @@ from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.status import MemberStatus
 from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, OutstandingCommands
 from folkmoot.core.replica.ports import PeerPort, StoragePort
+from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.backlog import Backlog, WorkMeter
@@ -133,6 +134,7 @@ class Replica:
         self.router = Router(
             config, raft, multiplexer, self.outstanding, self.counts, peers.is_full
         )
+        self.processes = ProcessWatch(self.local, self.outstanding)
         memory = MemoryBudget(config.node_id, kept.memory_reserve_bytes)
         self.reserves = SpaceMonitor(DiskBudget(config.node_id, kept), memory)
         self.free_memory: Callable[[], int | None] = lambda: None
@@ -211,6 +213,7 @@ class Replica:
             table,
             outstanding,
             self.router,
+            self.processes,
             access,
             read_gate,
             answers,
@@ -261,6 +264,7 @@ class Replica:
             self.storage_tasks,
             faults,
             self.router,
+            self.processes,
             self.gate,
             self.access_control,
         )

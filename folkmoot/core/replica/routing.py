@@ -117,7 +117,8 @@ class Router:
         """Identifies the origin of `now`, if that clock also runs while this server is stopped."""
         self.dead_origins: set[str] = set()
         """Origins whose clients are all known to have died. Their sessions are closed once, before
-        anything else is proposed, unless they wait for an heir or belong to a gateway.
+        anything else is proposed, unless they wait for an heir, belong to a gateway or have a
+        process proof, which decides instead.
         """
 
     @property
@@ -227,7 +228,9 @@ class Router:
             groups += [
                 encode_close(one.id)
                 for one in dead
-                if one.heir is None and not one.client_name.startswith(GATEWAY_NAME_PREFIX)
+                if one.heir is None
+                and not one.witness
+                and not one.client_name.startswith(GATEWAY_NAME_PREFIX)
             ]
             self.dead_origins = set()
         fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)

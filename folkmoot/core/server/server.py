@@ -45,6 +45,7 @@ from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.membership.founding import founded_alone, new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
+from folkmoot.core.runtime.process_proof import ProofReader
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.boot_id import boot_id
@@ -294,6 +295,8 @@ class Server:
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         if self.clock is boot_clock:
             self.replica.router.boot_id = boot_id()
+        if config.data_dir is not None:
+            self.replica.processes.running = ProofReader(config.data_dir).running
         self._check_members(raft.configuration)
         if config.storage.memory_reserve_bytes:
             self.replica.free_memory = FreeMemory(self.replica.reserves.memory.plenty_bytes)

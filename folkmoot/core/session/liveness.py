@@ -11,6 +11,9 @@ the cluster counts the session's silence from when the sign got into the log, wh
 
 lies before the moment at which the cluster may end the session, whatever the network does.
 
+A session with the process lifetime has no local deadline. It still sends keep-alives, which carry
+its acknowledgements and show whether the server responds.
+
 `Doubt` is about the connected server, `Outage` about all of them.
 """
 
@@ -42,6 +45,7 @@ class SignsOfLife:
     def __init__(self, drift_margin: float, limits: LimitsConfig) -> None:
         self.keep_to(limits)
         self.timeout_s = 0.0
+        self.can_time_out = True
         self.alive_at = 0.0
         """Send time of the last acknowledged sign."""
         self.due_at = NEVER
@@ -88,6 +92,8 @@ class SignsOfLife:
     @property
     def local_deadline(self) -> float:
         """When the session must be taken as lost."""
+        if not self.can_time_out:
+            return NEVER
         return self.alive_at + self.timeout_s * (1.0 - self._drift_margin)
 
     @property

@@ -44,6 +44,7 @@ from folkmoot.core.errors import (
     from_wire,
 )
 from folkmoot.core.protocol.client_frames import (
+    NO_TIMEOUT_MS,
     QUESTION,
     RESULTS,
     STOOD_STILL,
@@ -60,7 +61,7 @@ from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query
 from folkmoot.core.session.traffic import Sender, Traffic, finish
-from folkmoot.core.types import GATEWAY_NAME_PREFIX, ConnectionState
+from folkmoot.core.types import ConnectionState
 from folkmoot.transport.frame import Frame
 
 _NOTHING = 1 << 62
@@ -408,14 +409,7 @@ class SessionClient:
         elif self.bound and self.traffic.end_reads(error, self._effects):
             self._refusals = _REFUSALS_MAX if self.pipeline.in_flight else 0
         elif self.session.id and (self.pipeline.in_flight or not self.bound):
-            cause = f"it is refused everywhere: {error}"
-            if self.config.name.startswith(GATEWAY_NAME_PREFIX) and not self._closing:
-                # Closing it before its deadline would release grants that are still promised.
-                self._expire(cause, now)
-                self.bound = False
-                self._new_session()
-            else:
-                self._doom(cause, now)
+            self._doom(f"it is refused everywhere: {error}", now)
 
     def _on_admin_result(self, now: float, fields: list[Any]) -> None:
         request = self.admin.answer(*fields)
@@ -451,14 +445,16 @@ class SessionClient:
         self.connector.ready(now)
         self.pipeline.bound(now - self._asked_at)
         self.traffic.saw(index)
+        self.signs.can_time_out = timeout_ms != NO_TIMEOUT_MS
+        timeout_s = timeout_ms / 1000 if self.signs.can_time_out else self.config.session_timeout_s
         if session.id == 0:
             session.id = session_id
             asked_at = now if session.asked_at is None else session.asked_at
-            self.signs.begin(timeout_ms / 1000, asked_at)
+            self.signs.begin(timeout_s, asked_at)
         else:
             present = self.connector.present
             is_sign = present is not None and bool(present.limits.get("resuming_is_a_sign"))
-            self.signs.resume(timeout_ms / 1000, now, is_sign=is_sign)
+            self.signs.resume(timeout_s, now, is_sign=is_sign)
             self.pipeline.resume()
         self._serves(now)
         if self._closing:

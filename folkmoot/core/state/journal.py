@@ -67,6 +67,7 @@ OFFERED = "offered"
 REVOKED = "rights revoked"
 """An administrator took a right away that it was using."""
 EVICTED = "ended by an operator"
+EXITED = "process exited"
 UNREAD = "unread"
 """It ended early, as its client did not take its events."""
 BY_CLIENTS = frozenset({STOOD_STILL, UNSERVED})

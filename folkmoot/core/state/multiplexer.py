@@ -60,6 +60,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory, deleted
 from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
 from folkmoot.core.state.sessions import (
+    PROCESS_LEVEL,
     Session,
     SessionTable,
     decode_keep_alive,
@@ -122,6 +123,7 @@ class Multiplexer:
             Kind.KEEP_ALIVE: self._keep_alive,
             Kind.EXPIRE_SESSION: self._expire_session,
             Kind.CLOSE_SESSION: self._close_session,
+            Kind.PROCESS_EXIT: self._process_exit,
             Kind.TICK: self._tick,
             Kind.RESTORED: self._restored,
             Kind.FINDINGS: self._findings,
@@ -249,7 +251,7 @@ class Multiplexer:
                             yield reference
                         elif (named := self.directory.named(reference[0])) is not None:
                             yield named.id
-                elif group.kind in (Kind.EXPIRE_SESSION, Kind.CLOSE_SESSION):
+                elif group.kind in (Kind.EXPIRE_SESSION, Kind.CLOSE_SESSION, Kind.PROCESS_EXIT):
                     session = self.sessions.get(decode_session_id(group.payload))
                     yield from [] if session is None else list(session.opened)
 
@@ -470,9 +472,12 @@ class Multiplexer:
 
     def _open_session(self, group: Group, index: int) -> None:
         try:
-            secret_hash, timeout_ms, name, origin, identity, token_hash = decode_open(group.payload)
+            fields = decode_open(group.payload)
         except RemoteProtocolError:
             return  # it has no client to answer
+        secret_hash, timeout_ms, name, origin, identity, token_hash, witness = fields
+        if witness and level_of(self.levels, PROGRAM) < PROCESS_LEVEL:
+            return  # earlier releases cannot decode it
         session = self.sessions.by_secret(secret_hash)
         if session is None:
             try:
@@ -484,6 +489,7 @@ class Multiplexer:
                 return
             session = Session(index, secret_hash, timeout_ms, name, self.time, self.time)
             session.origin, session.identity, session.token_hash = origin, identity, token_hash
+            session.witness = witness
             self._changes.add_session(session)
             self.sessions.add(session)
         elif session.is_of(identity, token_hash):  # another one's server does not hand it out
@@ -544,6 +550,23 @@ class Multiplexer:
         else:
             self._frame.end(session, "closed")
 
+    def _process_exit(self, group: Group, index: int) -> None:
+        """End a session with the process lifetime, or release the grants of one that has ended."""
+        try:
+            session = self.sessions.witnessed.get(decode_session_id(group.payload))
+        except RemoteProtocolError:
+            return
+        if session is not None and session.ended:
+            self._stop_waiting_for(session)
+        elif session is not None:
+            self._frame.end(session, "expired")
+
+    def _stop_waiting_for(self, left: Session) -> None:
+        """Let the grants of a session that ended early pass on, from the next batch."""
+        self._changes.touch_session(left)
+        left.early = False
+        self.sessions.drop_witness(left)
+
     def _restored(self, group: Group, index: int) -> None:
         """Begin a new cluster's life: no session of the old one goes on here."""
         try:
@@ -551,8 +574,7 @@ class Multiplexer:
         except RemoteProtocolError:
             return
         for left in self.sessions.leaving.values():
-            self._changes.touch_session(left)
-            left.early = False
+            self._stop_waiting_for(left)
         for session in [*self.sessions, *self.sessions.leases]:
             self._frame.end(session, "restored")
         self.sessions.leave_at = 0

@@ -262,6 +262,7 @@ class Directory(LeaseCommands):
             context.call_aside(session.opened[resource_id], "session_offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
+        self._sessions.drop_witness(session)  # the offer must outlive the process
         session.timeout_ms = max(session.timeout_ms, min(within_ms, OFFERED_MAX_MS))
 
     @command

@@ -14,7 +14,7 @@ from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
 from folkmoot.core.state.context import LOSS, EntryContext
-from folkmoot.core.state.journal import CLOSED, OFFERED, UNREAD, EndedSession
+from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.leases import Lease
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
@@ -41,8 +41,10 @@ class SessionEnd:
         """
         context = self._context
         why = reason
-        if reason == "expired":
-            why = UNREAD if early else OFFERED if session.heir is not None else reason
+        if reason == "expired" and early:
+            why = UNREAD
+        elif reason == "expired":
+            why = OFFERED if session.heir is not None else EXITED if session.witness else reason
         kind = "lease" if session.is_lease else "session"
         details = {kind: session.id, "client": session.client_name, "why": why}
         applied.audited.append(Audited(f"{kind} ended", session.identity, details, context.index))

@@ -32,7 +32,8 @@ class Session:
     - `ended` is set in the entry that ends it. It is LEAVING from then on, until the last resource
       that it had open has heard so (core/state/entry_frame.py).
     - `early` says that it ended before its timeout was over. Until then its client may count on
-      what it holds, so no resource hears of the end before.
+      what it holds, so no resource hears of the end before. With a `witness`, that is until the
+      process exits or gives the session up.
     - It is touched before it is changed (see core/state/snapshot_freeze.py).
     """
 
@@ -56,6 +57,8 @@ class Session:
     """Who has opened it, and alone may resume it (core/state/access/policy.py)."""
     token_hash: bytes = attrs.field(default=b"", repr=False)
     """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
+    witness: int = 0
+    """With the process lifetime, the member that can tell when the process exits. Otherwise 0."""
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
     """Those that were made and that it may still have requests of, in order
@@ -176,12 +179,13 @@ class Session:
         results = [
             [r.first_sequence, r.index, r.values, r.errors, r.size_bytes] for r in self.results
         ]
+        # Trailing defaults are omitted, so that a session keeps the record of earlier releases.
+        optional = self.ended, self.early, self.identity, self.token_hash, self.witness
+        count = 5 if self.witness else 4 if self.token_hash else 3 if self.identity else 2
         return [
             *(self.id, self.secret_hash, self.timeout_ms, self.client_name),
             *(self.opened_at, self.last_seen, self.sequence, self.low_water, self.origin),
-            *((self.ended, self.early) if self.ended or self.identity else ()),
-            *((self.identity,) if self.identity else ()),
-            *((self.token_hash,) if self.token_hash else ()),
+            *(optional[:count] if any(optional) else ()),
             *(results, self.events.snapshot(), sorted(self.opened), list(self.choices)),
             [task.as_data() for task in self.blocked.values()],
             None if self.heir is None else [self.heir[0], list(self.heir[1])],
@@ -205,7 +209,7 @@ class Session:
             opened = {resource_id: opened[resource_id] for resource_id in order}
         left = attrs.evolve(self, ended=True, early=early, opened=opened, result_bytes=0)
         left.results, left.events, left.choices, left.blocked = deque(), PendingEvents(), {}, {}
-        left.heir, left.taken = None, ()
+        left.heir, left.taken, left.witness = None, (), self.witness if early else 0
         return left
 
     @classmethod

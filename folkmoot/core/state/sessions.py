@@ -15,18 +15,21 @@ whichever is later: no session expires because of an election. A server finds ou
 heap of one item per session, whose time is never later than the true one; a sign of life is one
 assignment and does not touch it.
 
+A session with the PROCESS LIFETIME has a `witness`, and is not in the heap. It ends by a
+PROCESS_EXIT entry instead (core/replica/process_watch.py).
+
 LEASES are sessions without a connection (`leases.py`). `get` and `holder` find them too. They are
 not counted or iterated with the others, and expire by their own rule.
 """
 
 from __future__ import annotations
 
-import hashlib
 import heapq
 from collections.abc import Iterator
 
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import hash_secret
 from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
@@ -51,12 +54,16 @@ __all__ = [
     "encode_expire",
     "encode_keep_alive",
     "encode_open",
+    "encode_process_exit",
     "encode_restored",
     "hash_secret",
 ]
 
 CLIENT_NAME_MAX = 256
 """Characters of a client's name that are kept."""
+PROCESS_LEVEL = 4
+"""The feature level from which a session can have the process lifetime."""
+_NEVER_MS = 1 << 62
 _SMALL = 64
 
 
@@ -64,8 +71,8 @@ class SessionTable:
     """All living sessions, by id and by secret.
 
     - Ids rise in the order of opening, so walking the table is walking it by id.
-    - `_heap` has one item per session, whose time is at or before the session's expiry, beside
-      remains of sessions that have ended; those never outnumber the living by more than a few.
+    - `_heap` has one item per session without a witness, whose time is at or before its expiry,
+      beside remains of sessions that have ended; those never outnumber the living by many.
     """
 
     def __init__(self, kept_bytes_max: int = 1 << 62, sessions_max: int = 1 << 24) -> None:
@@ -82,6 +89,8 @@ class SessionTable:
         """Living sessions that may have room to be told of which resources they have lost events:
         all that do, and some that do not.
         """
+        self.witnessed: dict[int, Session] = {}
+        """The living and leaving sessions that have a witness."""
         self.blocked = BlockedTasks()
         """The tasks of all living sessions that hold something while they wait."""
         self.policy = Policy()
@@ -144,8 +153,18 @@ class SessionTable:
         self.blocked.add_all(session)
         if session.events.lost:
             self.cut[session.id] = session
-        heapq.heappush(self._heap, (self.expiry(session), session.id))
+        if session.witness:
+            self.witnessed[session.id] = session
+        else:
+            heapq.heappush(self._heap, (self.expiry(session), session.id))
         self.places.taken(session)
+
+    def drop_witness(self, session: Session) -> None:
+        """Put a living or leaving session under its timeout, if it had the process lifetime."""
+        if self.witnessed.pop(session.id, None) is not None:
+            session.witness, self.leave_at = 0, 0
+            if not session.ended:
+                heapq.heappush(self._heap, (self.expiry(session), session.id))
 
     def acknowledge(self, session: Session, low_water: int, event_index: int, index: int) -> None:
         """Take the marks that the entry `index` carries (see `Session.acknowledge`)."""
@@ -176,21 +195,25 @@ class SessionTable:
         if not self.by_identity[session.identity]:
             del self.by_identity[session.identity]
         self.cut.pop(session.id, None)
+        self.witnessed.pop(session.id, None)
         self.blocked.remove_all(session)
         self.places.left(session)
         if len(self._heap) > 2 * len(self._sessions) + _SMALL:
-            self._heap = [(self.expiry(living), living.id) for living in self]
+            self._heap = [(self.expiry(one), one.id) for one in self if not one.witness]
             heapq.heapify(self._heap)
 
     def add_leaving(self, left: Session) -> None:
         """Keep what is left of a session."""
         self.leaving[left.id] = left
+        if left.witness:
+            self.witnessed[left.id] = left
         if not left.is_lease:
             self._leaving_by_identity.setdefault(left.identity, {})[left] = None
 
     def remove_leaving(self, left: Session) -> None:
         """Forget what was left of a session: all its resources have heard of its end."""
         del self.leaving[left.id]
+        self.witnessed.pop(left.id, None)
         if left.is_lease:
             return
         del self._leaving_by_identity[left.identity][left]
@@ -199,6 +222,8 @@ class SessionTable:
 
     def expiry(self, session: Session) -> int:
         """Return the log time at which the session will have been silent for its timeout."""
+        if session.witness:
+            return _NEVER_MS
         return max(session.last_seen, self.floor) + session.timeout_ms
 
     def over_at(self, session: Session) -> int:
@@ -210,7 +235,7 @@ class SessionTable:
             return 0
         if isinstance(session, Lease):
             return self.leases.expiry(session)
-        return session.last_seen + session.timeout_ms
+        return _NEVER_MS if session.witness else session.last_seen + session.timeout_ms
 
     def next_expiry(self) -> int | None:
         """Return the earliest expiry of all. Amortised O(log n) per sign of life."""
@@ -253,30 +278,33 @@ def encode_open(
     origin: str = "",
     identity: str = "",
     token_hash: bytes = b"",
+    witness: int = 0,
 ) -> Group:
     """Make the entry that opens a session. The secret itself never enters the log.
 
     Names are cut here: as long as a frame may be, one would make a group that no leader takes.
     """
     names = client_name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    proved = [identity, token_hash] if token_hash else [identity] if identity else []
-    return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names, *proved]))
+    optional = [identity, token_hash, witness]
+    while optional and not optional[-1]:
+        optional.pop()
+    return Group(Kind.OPEN_SESSION, 1, pack([secret_hash, timeout_ms, *names, *optional]))
 
 
-def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes]:
+def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes, int]:
     """Return the arguments of `encode_open`. Names are cut."""
     fields = unpack(payload)
     if type(fields) is list and len(fields) >= 3:
-        fields += ["", "", b""][len(fields) - 3 :]
-    kinds = [bytes, int, str, str, str, bytes]
+        fields += ["", "", b"", 0][len(fields) - 3 :]
+    kinds = [bytes, int, str, str, str, bytes, int]
     if type(fields) is not list or [*map(type, fields)] != kinds or fields[1] < 1:
         raise RemoteProtocolError(
             "OPEN_SESSION is [secret hash, timeout of at least 1 ms, client name, origin, "
-            "identity, token hash]"
+            "identity, token hash, witness]"
         )
-    secret_hash, timeout_ms, name, origin, identity, token_hash = fields
+    secret_hash, timeout_ms, name, origin, identity, token_hash, witness = fields
     name, origin = name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
-    return secret_hash, timeout_ms, name, origin, identity, token_hash
+    return secret_hash, timeout_ms, name, origin, identity, token_hash, witness
 
 
 def encode_keep_alive(items: list[list[int]]) -> Group:
@@ -297,11 +325,6 @@ def decode_keep_alive(payload: bytes) -> list[list[int]]:
     return items
 
 
-def hash_secret(secret: bytes) -> bytes:
-    """What the log keeps of a session's secret: enough to compare, not enough to resume."""
-    return hashlib.sha256(secret).digest()
-
-
 def encode_expire(session_id: int) -> Group:
     """Make the entry that ends a session, if it is still silent when this is applied."""
     return Group(Kind.EXPIRE_SESSION, 1, pack([session_id]))
@@ -312,8 +335,13 @@ def encode_close(session_id: int) -> Group:
     return Group(Kind.CLOSE_SESSION, 1, pack([session_id]))
 
 
+def encode_process_exit(session_id: int) -> Group:
+    """Make the entry that releases the grants of a session with the process lifetime."""
+    return Group(Kind.PROCESS_EXIT, 1, pack([session_id]))
+
+
 def decode_session_id(payload: bytes) -> int:
-    """Return the session id that EXPIRE_SESSION and CLOSE_SESSION name."""
+    """Return the session id that EXPIRE_SESSION, CLOSE_SESSION and PROCESS_EXIT name."""
     fields = unpack(payload)
     if type(fields) is not list or len(fields) != 1 or type(fields[0]) is not int:
         raise RemoteProtocolError("EXPIRE_SESSION and CLOSE_SESSION are [session id]")

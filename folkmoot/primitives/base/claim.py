@@ -354,7 +354,7 @@ class Claim(Request):
     async def _settle(self) -> None:
         assert self.release_call is not None, f"no release of {self.title} was sent"
         try:
-            with self.client.scope_type(shield=True):
+            with self.client.release_scope():
                 await self.release_call.waiter.wait()
         except BadCommand as error:  # its arguments were invalid, so it is still held
             self.apply(Input.GIVE_UP, Ending(error.code))

@@ -255,20 +255,6 @@ def test_a_session_that_no_server_resumes_is_given_up() -> None:
     assert client.now < 110
 
 
-def test_a_refused_gateway_session_is_left_to_time_out() -> None:
-    client = Driver(ClientConfig(session_timeout_s=3600, name="folkmoot-gateway a")).ready()
-    client.session(timeout_ms=3600_000)
-    while "expired" not in client.state_names:
-        client.lose()
-        client.wait_for_attempt()
-        client.accept()
-        client.receive(FrameType.REFUSED, "protocol", "whatever the reason")
-    client.wait_for_attempt()
-    client.accept()
-    assert client.sent[-1][0] is FrameType.OPEN_SESSION
-    assert client.frames(FrameType.CLOSE_SESSION) == []
-
-
 def test_a_doomed_session_that_is_gone_is_followed_by_a_new_one() -> None:
     client = expired_while_suspended()
     client.receive(FrameType.SESSION_ENDED, 7, "unknown", 40)

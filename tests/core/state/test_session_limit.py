@@ -118,7 +118,7 @@ def test_what_is_noted_of_sessions_does_not_grow_with_those_that_are_gone() -> N
 
 
 def test_openings_and_sessions_from_before_there_were_origins_are_read() -> None:
-    assert decode_open(pack([b"hash", 1000, "name"])) == (b"hash", 1000, "name", "", "", b"")
+    assert decode_open(pack([b"hash", 1000, "name"])) == (b"hash", 1000, "name", "", "", b"", 0)
     snapshot = Session(7, b"hash", 1000, "name", 3, 4, 5, 5).snapshot()
     older = [*snapshot[:8], *snapshot[9:]]
     assert Session.restore(older, {}, {}).snapshot() == snapshot

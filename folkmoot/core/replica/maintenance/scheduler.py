@@ -17,6 +17,7 @@ from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
 from folkmoot.core.replica.maintenance.members import MemberMaintenance
 from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
+from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.command_gate import CommandGate
@@ -37,6 +38,7 @@ class Maintenance:
         storage: StorageMaintenance,
         faults: FaultReporter,
         router: Router,
+        processes: ProcessWatch,
         gate: CommandGate,
         access_control: AccessControl,
     ) -> None:
@@ -46,6 +48,7 @@ class Maintenance:
         self._storage = storage
         self._faults = faults
         self._router = router
+        self._processes = processes
         self._gate = gate
         self._access_control = access_control
         self._outstanding = router.outstanding
@@ -66,6 +69,7 @@ class Maintenance:
         self._local.raft.tick(now)
         self._members.turn(now)
         self._faults.turn(now)
+        self._processes.turn(now)
 
     def after(self, now: float, applicable: int) -> None:
         """Run the remaining tasks, and set the timer."""
@@ -103,4 +107,5 @@ class Maintenance:
             self._faults.deadline(now),
             self._storage.deadline(now),
             self._router.deadline(now),
+            self._processes.due_at,
         )

@@ -10,9 +10,17 @@ from collections.abc import Callable
 
 from folkmoot.core.diagnostics.audit import DENIED
 from folkmoot.core.errors import PermissionDenied, RemoteProtocolError, Unavailable
-from folkmoot.core.protocol.client_frames import RESUMED, SECRET_BYTES, FrameType, decode, encode
+from folkmoot.core.protocol.client_frames import (
+    NO_TIMEOUT_MS,
+    RESUMED,
+    SECRET_BYTES,
+    FrameType,
+    decode,
+    encode,
+)
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
@@ -22,6 +30,7 @@ from folkmoot.core.replica.serving.output import ClientOutput
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
+from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.apply_results import Ended, Opened
 from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
 from folkmoot.core.state.sessions import Kept, encode_close, encode_open, hash_secret
@@ -43,6 +52,7 @@ class ClientSessions:
         table: ConnectionTable,
         outstanding: OutstandingCommands,
         router: Router,
+        processes: ProcessWatch,
         access_control: AccessControl,
         read_gate: ReadGate,
         answers: ClientOutput,
@@ -53,6 +63,7 @@ class ClientSessions:
         self._table = table
         self._outstanding = outstanding
         self._router = router
+        self._processes = processes
         self._access_control = access_control
         self._read_gate = read_gate
         self._answers = answers
@@ -76,11 +87,12 @@ class ClientSessions:
             int(limits.session_timeout_max_s * 1000),
         )
         secret_hash = hash_secret(secret)
+        witness = self._processes.witness_for(secret_hash) if connection.identity == LOCAL else 0
         connection.opening = secret_hash
         self._opening[secret_hash] = connection
         timeout_ms = min(max(timeout_ms, low), high)
         proved = connection.identity, connection.token_hash
-        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved)
+        group = encode_open(secret_hash, timeout_ms, name, connection.origin, *proved, witness)
         self._outstanding.add_open(secret_hash, group)
 
     def resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -132,7 +144,7 @@ class ClientSessions:
         connection.send(
             FrameType.SESSION,
             session_id,
-            session.timeout_ms,
+            NO_TIMEOUT_MS if session.witness else session.timeout_ms,
             self._local.multiplexer.index,
             session.sequence,
         )
@@ -213,7 +225,7 @@ class ClientSessions:
         connection.send(
             FrameType.SESSION,
             opened.session_id,
-            opened.timeout_ms,
+            NO_TIMEOUT_MS if session is not None and session.witness else opened.timeout_ms,
             self._local.multiplexer.index,
             sequence,
         )

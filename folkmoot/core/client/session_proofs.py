@@ -1,0 +1,52 @@
+"""The process proofs of one client with `session_lifetime="process"`, one for each session."""
+
+from __future__ import annotations
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.protocol.client_frames import hash_secret
+from folkmoot.core.runtime.process_proof import ProcessProof
+from folkmoot.core.session.effects import ClientSession
+
+
+class SessionProofs:
+    """A session opens with the process lifetime if the server finds its proof.
+
+    The servers keep the grants of an ended session until its proof is released.
+    """
+
+    def __init__(self, root: str) -> None:
+        self._root = root
+        self._session: ClientSession | None = None
+        self._current: ProcessProof | None = None
+        self._ended: list[ProcessProof] = []
+
+    def follow(self, session: ClientSession) -> None:
+        """Make the proof for a new session. Call this before the session is requested."""
+        if session is self._session:
+            return
+        self._end_current()
+        self._session = session
+        try:
+            self._current = ProcessProof(self._root, hash_secret(session.secret))
+        except OSError as error:
+            loggers.client.warning(
+                'session_lifetime="process" is not available in %s (%s): the session uses '
+                "heartbeats, so a stalled process loses its locks",
+                self._root,
+                error,
+            )
+
+    def release_ended(self) -> None:
+        """Let the grants of earlier sessions pass on: no code relies on them any longer."""
+        while self._ended:
+            self._ended.pop().release()
+
+    def close(self) -> None:
+        """Release all proofs."""
+        self._end_current()
+        self.release_ended()
+
+    def _end_current(self) -> None:
+        if self._current is not None:
+            self._ended.append(self._current)
+            self._current = None

@@ -1,0 +1,67 @@
+"""Decides which sessions get the process lifetime, and reports when their processes exit.
+
+Pure: no I/O, no clock, no randomness.
+
+Only the member that opened such a session, its witness, can see the proof in its data directory.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable
+
+from folkmoot.core.errors import Unavailable
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.state.sessions import PROCESS_LEVEL, encode_process_exit
+
+POLL_S = 0.04
+"""Proofs are polled because a socket can outlive its process in a fork, or be closed earlier."""
+POLL_PER_SESSION_S = 0.0002
+"""Above 200 sessions the interval grows, so that polling takes a bounded share of the CPU."""
+RETRY_S = 0.5
+
+
+class ProcessWatch:
+    """Watches the proofs of the sessions that this member witnesses."""
+
+    def __init__(self, local: LocalMember, outstanding: OutstandingCommands) -> None:
+        self._local = local
+        self._outstanding = outstanding
+        self.running: Callable[[Iterable[bytes]], set[bytes] | None] = lambda _: None
+        """Selects the secret hashes whose proofs are held. None means unknown."""
+        self.due_at = math.inf
+        self._reported: dict[int, float] = {}
+        """When the exit of each session's process was last reported."""
+
+    def witness_for(self, secret_hash: bytes) -> int:
+        """Return this member's ID if a new session gets the process lifetime, otherwise 0.
+
+        With other members, the loss of this host would leave the session's grants held forever.
+        """
+        node_id, configuration = self._local.node_id, self._local.raft.configuration
+        if configuration.members.keys() != {node_id} or not self.running([secret_hash]):
+            return 0
+        if level_of(configuration.levels, PROGRAM) < PROCESS_LEVEL:
+            raise Unavailable("this server is still upgrading its directory: connect again")
+        return node_id
+
+    def turn(self, now: float) -> None:
+        """Report the sessions whose proofs have ended."""
+        local, sessions = self._local, self._local.multiplexer.sessions.witnessed.values()
+        if now < self.due_at < math.inf:
+            return
+        own = [one for one in sessions if one.witness == local.node_id]
+        self.due_at = now + max(POLL_S, POLL_PER_SESSION_S * len(own)) if own else math.inf
+        running = self.running(one.secret_hash for one in own) if own else None
+        exited = [] if running is None else [one for one in own if one.secret_hash not in running]
+        if local.raft.is_leader_ready:
+            # An operator has removed the witness, and then ended the session.
+            members = local.raft.configuration.members
+            exited += [one for one in sessions if one.ended and one.witness not in members]
+        self._reported = {one.id: self._reported.get(one.id, -math.inf) for one in exited}
+        for session_id, reported_at in self._reported.items():
+            if now >= reported_at + RETRY_S:
+                self._reported[session_id] = now
+                self._outstanding.add_process_exit(session_id, encode_process_exit(session_id))

@@ -1,0 +1,195 @@
+"""`session_lifetime="process"` with real processes."""
+
+import math
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+
+import pytest
+
+import folkmoot.sync
+from folkmoot.core.runtime.process_proof import PROOF_FILE
+from folkmoot.core.state.resource_directory import Directory
+from tests.shared.conftest import wait_until
+from tests.shared.test_lifecycle import can_lock
+from tests.upgrade.archives import extract
+from tests.upgrade.old_data import Tally
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+
+TIMEOUT_S = 0.5
+HOLDER = f"""
+import ctypes, folkmoot.sync, os, sys
+config = folkmoot.ClientConfig(session_timeout_s={TIMEOUT_S})
+cluster = folkmoot.sync.open(config=config, session_lifetime="process")
+with cluster.lock("held") as held:
+    print(cluster.session_lifetime, flush=True)
+    for line in sys.stdin:
+        exec(line)
+        print(held.held, flush=True)
+"""
+
+
+def start_holder(shared):
+    child = shared.start("-c", HOLDER)
+    assert child.stdout.readline() == "process\n"
+    return child
+
+
+def send(holder, statement):
+    print(statement, file=holder.stdin, flush=True)
+
+
+def still_holds(holder, statement="pass"):
+    send(holder, statement)
+    return holder.stdout.readline() == "True\n"
+
+
+def kill_server(shared):
+    os.kill(shared.server_pid, signal.SIGKILL)
+
+
+def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
+    holder = start_holder(shared)
+    with shared.open() as cluster:
+        send(holder, "ctypes.PyDLL(None).sleep(2)")
+        assert not can_lock(cluster, 3 * TIMEOUT_S)
+        assert holder.stdout.readline() == "True\n"
+
+        holder.send_signal(signal.SIGSTOP)
+        kill_server(shared)
+        cluster.counter("a new server").add(1)
+        assert not can_lock(cluster, 3 * TIMEOUT_S)
+        holder.send_signal(signal.SIGCONT)
+        assert still_holds(holder, 'cluster.map("m").set("k", 1, fence=held)')
+
+        assert still_holds(holder, "ctypes.PyDLL(None).fork() or (os.read(0, 1), os._exit(0))")
+        holder.kill()
+        assert can_lock(cluster)
+        assert "its process exited" in str(cluster.explain("held"))
+
+
+def test_deleting_the_lock_files_frees_nothing(shared):
+    holder = start_holder(shared)
+    holder.send_signal(signal.SIGSTOP)
+    shutil.rmtree(shared.layout.path)
+    with shared.open(session_lifetime="process") as cluster:
+        assert not can_lock(cluster, 3 * TIMEOUT_S)
+        holder.kill()
+        assert can_lock(cluster)
+
+
+def test_an_embedded_server_honours_the_proof(shared):
+    holder = start_holder(shared)
+    holder.send_signal(signal.SIGSTOP)
+    kill_server(shared)
+    wait_until(lambda: not shared.layout.has_server())
+    with folkmoot.sync.open(shared.path) as cluster:
+        assert not can_lock(cluster, 3 * TIMEOUT_S)
+        holder.kill()
+        assert can_lock(cluster)
+
+
+def test_the_next_server_frees_the_locks_of_dead_processes_at_once(shared):
+    holder = start_holder(shared)
+    holder.send_signal(signal.SIGSTOP)
+    kill_server(shared)
+    holder.kill()
+    holder.wait()
+    with shared.open() as cluster:
+        assert can_lock(cluster, 0)
+
+
+def test_an_ended_session_keeps_its_lock_until_the_block_exits(shared):
+    holder = start_holder(shared)
+    with shared.open() as cluster:
+        session = cluster.lock("held").describe().holder.session
+        holder.send_signal(signal.SIGSTOP)
+        directory = cluster.session().cluster.client.directory
+        assert cluster.run(lambda: directory.command(Directory.end_session, session))
+        assert not can_lock(cluster, 3 * TIMEOUT_S)
+        holder.send_signal(signal.SIGCONT)
+        assert not still_holds(holder, "held.lost.wait()")
+        assert not can_lock(cluster, TIMEOUT_S)
+        send(holder, "held.__exit__(KeyboardInterrupt, KeyboardInterrupt(), None)")
+        assert can_lock(cluster)
+        assert holder.poll() is None
+
+
+def test_a_holder_may_run_in_another_pid_namespace(shared):
+    unshare = ["unshare", "--pid", "--fork", "--kill-child"]
+    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], check=False).returncode:
+        pytest.skip("needs the right to create a PID namespace")
+    with shared.open() as cluster:
+        program = (
+            f"import os, sys; os.execvp('unshare', {[*unshare, sys.executable, '-c', HOLDER]})"
+        )
+        holder = shared.start("-c", program)
+        assert holder.stdout.readline() == "process\n"
+        assert still_holds(holder, "assert os.getpid() == 1; ctypes.PyDLL(None).sleep(1)")
+        assert not can_lock(cluster, 0)
+        holder.kill()
+        assert can_lock(cluster)
+
+
+def test_a_release_does_not_wait_forever_for_a_paused_server(shared):
+    config = folkmoot.ClientConfig(session_timeout_s=TIMEOUT_S, session_lifetime="process")
+    with folkmoot.sync.open(shared.url, config=config) as cluster:
+        grant, server = cluster.lock("held").acquire(), shared.server_pid
+        releasing = threading.Thread(target=grant.release)
+        os.kill(server, signal.SIGSTOP)
+        try:
+            time.sleep(2 * TIMEOUT_S)
+            grant.check()
+            releasing.start()
+            releasing.join(10)
+            assert not releasing.is_alive()
+        finally:
+            os.kill(server, signal.SIGCONT)
+        assert can_lock(cluster)
+
+
+@pytest.mark.anyio
+async def test_a_hand_over_outlives_the_client(shared):
+    async with folkmoot.open(shared.url) as heir:
+        async with folkmoot.open(shared.url, session_lifetime="process") as old:
+            await old.lock("held").acquire()
+            assert (old.session_lifetime, old.session_remaining()) == ("process", math.inf)
+            async with old.hand_over() as offer:
+                pass
+        assert old.session_lifetime is None
+        with pytest.raises(folkmoot.LockTimeout):
+            await heir.lock("held").acquire(timeout=0.2)
+        assert await heir.take_over(offer) == ["held"]
+        assert heir.session_lifetime == "heartbeat"
+
+
+def test_the_first_session_of_an_older_directory_gets_the_lifetime(shared):
+    extract("b5d269ed", shared.path.parent)
+    (shared.path.parent / "embedded").rename(shared.path)
+    with shared.open(machines=[Tally], session_lifetime="process") as cluster:
+        cluster.wait_ready(30)
+        assert cluster.session_lifetime == "process"
+
+
+def test_without_a_proof_the_session_uses_heartbeats(shared, caplog):
+    (shared.path / PROOF_FILE).mkdir(parents=True)
+    for url in shared.url, "memory://":
+        with folkmoot.sync.open(url, session_lifetime="process") as cluster:
+            cluster.wait_ready(30)
+            assert cluster.session_lifetime == "heartbeat"
+            assert cluster.session_remaining() < 5
+    wait_until(lambda: "the session uses heartbeats" in caplog.text)
+
+
+def test_the_lifetime_is_a_setting_and_an_option(monkeypatch):
+    monkeypatch.setenv("FOLKMOOT_CLIENT_SESSION_LIFETIME", "process")
+    assert folkmoot.open("memory://").client.config.session_lifetime == "process"
+    overridden = folkmoot.open("memory://", session_lifetime="heartbeat")
+    assert overridden.client.config.session_lifetime == "heartbeat"
+    with pytest.raises(folkmoot.ConfigError, match="'forever': expected 'heartbeat' or 'process'"):
+        folkmoot.sync.open("memory://", session_lifetime="forever")
