@@ -17,7 +17,7 @@ from folkmoot.api.explanation import Explanation
 from folkmoot.core.client.stats import ClientStats
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.types import Duration
+from folkmoot.core.types import Duration, SessionLifetime
 from folkmoot.primitives.base.grant_proxy import HeldChange, HeldDescription
 from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.coordination import barrier as _barrier
@@ -4703,13 +4703,21 @@ class Cluster(ClusterBase):
         """
         return StateChanges(self, lambda: self.session().cluster.states())
 
+    @property
+    def session_lifetime(self) -> SessionLifetime | None:
+        """The current session's lifetime, `"heartbeat"` or `"process"`, or `None` without one.
+
+        It is `"process"` only if that was requested and the server can verify it.
+        """
+        return self._async.session_lifetime
+
     def session_remaining(self) -> float:
         """Return how long the cluster has confirmed that the session will not time out.
 
         Each acknowledged write or heartbeat extends this time. It allows for clock drift.
 
         Returns:
-            A number of seconds, or 0 if there is no session.
+            A number of seconds, 0 if there is no session, or infinity with the process lifetime.
         """
         cluster = self.session().cluster
         return self.make(cluster.session_remaining)
