@@ -81,6 +81,7 @@ nav:
       - machines.md
       - Migration:
           - comparison.md
+          - moving/filelock.md
           - moving/redis.md
           - moving/etcd.md
           - moving/kazoo.md

@@ -201,7 +201,7 @@ class Writer:
         self.imports: dict[str, str] = {
             "tzinfo": "datetime",
             "Proxy": "folkmoot.sync.proxy",
-            "ClusterBase": "folkmoot.sync.proxy",
+            "ClusterWithMutexes": "folkmoot.sync.mutex",
             "async_lease": "folkmoot.sync.lease",
             "instead": "folkmoot.core.diagnostics.usage_hints",
         }
@@ -244,7 +244,7 @@ class Writer:
         own_base = bases[0].partition("[")[0] if bases else ""
         derived = ""
         if name == "Cluster":
-            base = "ClusterBase"
+            base = "ClusterWithMutexes"
         elif own_base in CLASSES:
             base = ", ".join(bases)
             alias += "[V]" if "Generic[V]" in bases else ""

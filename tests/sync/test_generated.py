@@ -12,7 +12,7 @@ from tests.conformance.threads import COUNTERPARTS
 from tests.sync.generator import TARGET, Writer
 
 FOR_THREADS = {
-    folkmoot.sync.Cluster: {"session", "run", "make", "clean_up"},  # what its proxies use
+    folkmoot.sync.Cluster: {"mutex", "session", "run", "make", "clean_up"},  # its proxies use four
     folkmoot.sync.Grant: {"lost", "on_lost"},  # a thread is not cancelled
     folkmoot.sync.Term: {"lost", "on_lost"},
     folkmoot.sync.Task: {"lost", "on_lost", "attempt", "id"},  # attributes there

@@ -1,0 +1,339 @@
+"""`cluster.mutex()`: a distributed lock with the interface of `threading.Lock` or `RLock`.
+
+The threads of a process first take a local gate, so at most one of them holds or awaits the grant.
+They therefore exclude each other even after the grant is lost, and a late `release()` cannot end
+the grant of another thread.
+"""
+
+from __future__ import annotations
+
+import threading
+from datetime import timedelta
+from functools import partial
+from types import TracebackType
+from typing import Any
+from weakref import WeakValueDictionary
+
+from folkmoot.api.cluster import Cluster as AsyncCluster
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import GrantLost, LockTimeout, NotHeld, SessionExpired
+from folkmoot.core.runtime import real_time
+from folkmoot.core.types import DURATION_MAX_S, Duration
+from folkmoot.primitives.locking.lock import Lock
+from folkmoot.sync.grant import Grant, obtain
+from folkmoot.sync.process import Process
+from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.thread import this_caller, this_process
+
+
+class _Hold:
+    """One caller's ownership of a mutex, from its outermost acquisition to the matching release."""
+
+    def __init__(self, gate: threading.Lock) -> None:
+        self.gate = gate
+        self.owner: object = None
+        self.is_block = False
+        """Whether a `with` statement began it. Only then does a loss interrupt other calls."""
+        self.depth = 0
+        self.grant: Grant | None = None
+        self.loss: GrantLost | None = None
+        """A loss that `Condition.wait()` found, to be raised by the last release."""
+        self._has_gate: list[bool] = []
+
+    def take_gate(self, timeout_s: float | None) -> bool:
+        # One call into C, so that a signal handler cannot raise before the result is recorded.
+        self._has_gate.extend(
+            map(self.gate.acquire, [True], [-1 if timeout_s is None else timeout_s])
+        )
+        return any(self._has_gate)
+
+    def open_gate(self) -> None:
+        if self._has_gate and self._has_gate.pop():
+            self.gate.release()
+
+
+class _Local:
+    """The state of a mutex in one process."""
+
+    def __init__(self) -> None:
+        self.gate = threading.Lock()  # created at first use, after any gevent patch
+        self.hold: _Hold | None = None
+
+
+@instead(
+    {
+        "async with": "with mutex:",
+        "is_locked": "mutex.locked()",
+        "token": "mutex.grant.token",
+        "acquire(block=)": "mutex.acquire(blocking=False)",
+    }
+)
+class Mutex:
+    """A distributed lock with the interface of `threading.Lock`, or of `threading.RLock`.
+
+    Create one with `cluster.mutex(name)`. It can be pickled and used after a fork. The other
+    process then competes for the same lock, and inherits no ownership.
+    """
+
+    def __init__(
+        self, cluster: ClusterWithMutexes, lock: Proxy[Lock], *, is_reentrant: bool
+    ) -> None:
+        self._cluster = cluster
+        self._lock = lock
+        self._is_reentrant = is_reentrant
+        self._locals: dict[Process, _Local] = {}
+
+    @property
+    def name(self) -> str:
+        """The lock's name."""
+        return self._lock.name
+
+    @property
+    def grant(self) -> Grant:
+        """The current grant, for `fence=`, `check()` and `token`. Raises `NotHeld` without one."""
+        hold = self._own_hold()
+        if hold is None or (grant := hold.grant) is None:
+            raise NotHeld(f"{self._not_held()}: acquire it before using its grant")
+        return grant
+
+    def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
+        """Acquire the lock.
+
+        Args:
+            blocking: Whether to wait for another holder.
+            timeout: Seconds to wait. -1 or `None` means no limit.
+
+        Returns:
+            Whether the lock was acquired.
+
+        Raises:
+            ValueError: `timeout` is negative and not -1, or is given with `blocking=False`.
+            Unavailable: The call does not wait, and no server responded.
+            LockLost: A reentrant lock was lost since this thread first acquired it.
+            Deadlock: Waiting would complete a cycle of holders that wait for each other.
+        """
+        return self._acquire(self._next_hold(), _timeout_s(timeout, is_blocking=bool(blocking)))
+
+    def release(self) -> None:
+        """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
+
+        Raises:
+            RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
+            LockLost: The lock was lost while it was held. The release still counts.
+        """
+        self._release(None)
+
+    def locked(self) -> bool:
+        """Return whether any thread or process holds the lock. Queries the cluster if necessary."""
+        if self._local().hold is not None:
+            return True
+        lock = self._lock
+        return lock._run(lambda: lock._async.describe()).holder is not None  # noqa: SLF001
+
+    def __enter__(self) -> Grant:
+        undo, hold = unless_left(self), self._next_hold()
+        undo.append(partial(self._unwind, hold, hold.depth))
+        hold.is_block |= not hold.depth
+        self._acquire(hold, None)
+        return self.grant
+
+    @watched
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._release(error)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _unpickled, (self._cluster, self.name, self._is_reentrant)
+
+    def __repr__(self) -> str:
+        kind = "reentrant Mutex" if self._is_reentrant else "Mutex"
+        return f"<{kind} {self.name!r}{', held' if self._local().hold else ''}>"
+
+    # Used by `threading.Condition`
+
+    def _is_owned(self) -> bool:
+        return self._own_hold() is not None
+
+    def _release_save(self) -> tuple[_Hold, int]:
+        hold = self._hold_to_release()
+        depth = hold.depth
+        try:
+            self._leave(hold, None)
+        except GrantLost as loss:  # `wait()` must hold the lock again whenever it ends
+            hold.loss = loss
+        return hold, depth
+
+    def _acquire_restore(self, saved: tuple[_Hold, int]) -> None:
+        hold, depth = saved
+        self._acquire(hold, None)
+        hold.depth = depth
+
+    # Internals
+
+    def _local(self) -> _Local:
+        process = this_process()
+        return self._locals.get(process) or self._locals.setdefault(process, _Local())
+
+    def _own_hold(self) -> _Hold | None:
+        """Return the hold that the caller may release, if any."""
+        hold = self._local().hold
+        is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
+        return None if is_foreign else hold
+
+    def _next_hold(self) -> _Hold:
+        return (self._own_hold() if self._is_reentrant else None) or _Hold(self._local().gate)
+
+    def _hold_to_release(self) -> _Hold:
+        if (hold := self._own_hold()) is None:
+            raise RuntimeError(f"{self._not_held()}: release it once for each acquisition")
+        return hold
+
+    def _not_held(self) -> str:
+        holder = "thread" if self._is_reentrant else "process"
+        return f"this {holder} does not hold the mutex {self.name!r}"
+
+    def _acquire(self, hold: _Hold, timeout_s: float | None) -> bool:
+        if hold.grant is not None:
+            hold.grant.check()
+            hold.depth += 1
+            return True
+        deadline = None if timeout_s is None else real_time.monotonic() + timeout_s
+        try:
+            if hold.take_gate(timeout_s):
+                hold.grant = self._obtain(deadline)
+            if hold.grant is None:
+                hold.open_gate()
+                return False
+            if hold.is_block:
+                hold.grant.__enter__()
+            hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
+            _HELD.add(self)
+        except BaseException:
+            self._unwind(hold, 0)
+            raise
+        return True
+
+    def _obtain(self, deadline: float | None) -> Grant | None:
+        lock = self._lock
+
+        def request() -> Any:
+            left_s = None if deadline is None else max(deadline - real_time.monotonic(), 0)
+            return lock._async.acquire(timeout=left_s)  # noqa: SLF001
+
+        while True:
+            try:
+                return obtain(lock._cluster, Grant, request)  # noqa: SLF001
+            except LockTimeout:
+                return None
+            except SessionExpired:
+                continue  # nothing is held, so the next session can ask again
+
+    def _release(self, error: BaseException | None) -> None:
+        hold = self._hold_to_release()
+        if hold.depth > 1 and hold.grant is not None:
+            hold.depth -= 1
+            if error is None:
+                hold.grant.check()
+            return
+        self._leave(hold, error)
+        if hold.loss is not None and error is None:
+            raise hold.loss
+
+    def _leave(self, hold: _Hold, error: BaseException | None) -> None:
+        """Release the grant and then the gate. Raises LockLost if the grant was lost."""
+        grant = hold.grant
+        try:
+            self._forget(hold)
+            if grant is not None:
+                grant.__exit__(None, error, None)
+                hold.grant = None
+        finally:
+            self._unwind(hold, 0)
+
+    def _unwind(self, hold: _Hold, depth: int) -> None:
+        """Undo the acquisitions beyond `depth`, without waiting. Idempotent."""
+        hold.depth = min(hold.depth, depth)
+        if not depth:
+            self._forget(hold)
+            grant, hold.grant = hold.grant, None
+            if grant is not None:
+                grant._abandon()  # noqa: SLF001
+            hold.open_gate()
+
+    def _forget(self, hold: _Hold) -> None:
+        if (local := self._local()).hold is hold:
+            _HELD.discard(self)
+            local.hold = None
+
+
+_HELD: set[Mutex] = set()
+"""Keeps a held mutex and its cluster alive, because garbage collection would release the lock."""
+
+
+class ClusterWithMutexes(ClusterBase):
+    """The part of `folkmoot.sync.Cluster` that has no async counterpart."""
+
+    def __init__(self, cluster: AsyncCluster) -> None:
+        super().__init__(cluster)
+        self._mutexes: WeakValueDictionary[tuple[str, bool], Mutex] = WeakValueDictionary()
+        self._mutex_client: ClusterBase | None = None
+        """On `shared://`, a second client whose session has the process lifetime."""
+
+    def mutex(self, name: str, reentrant: bool = False) -> Mutex:
+        """Return the named lock, with the interface of `threading.Lock`.
+
+        It is the same resource as `lock(name)`, so the two exclude each other. On `shared://` it
+        is held through any stall and freed when the process exits, like a file lock. Elsewhere it
+        is lost if the session expires. Equal calls return the same object.
+
+        Args:
+            name: The resource's name.
+            reentrant: Behave like `threading.RLock`: the holding thread may acquire it again, and
+                only that thread may release it.
+        """
+        lock = Proxy(self._client_for_mutexes(), lambda cluster: cluster.lock(name))
+        mutex = Mutex(self, lock, is_reentrant=bool(reentrant))
+        with this_process().lock:
+            return self._mutexes.setdefault((lock.name, bool(reentrant)), mutex)
+
+    def close(self) -> None:
+        """Close the session, release its grants and stop any embedded server. Idempotent.
+
+        This also happens at exit, and when the object is garbage collected.
+        """
+        try:
+            if self._mutex_client is not None:  # first, so that its holders can finish their writes
+                self._mutex_client.close()
+        finally:
+            super().close()
+
+    def _client_for_mutexes(self) -> ClusterBase:
+        session = self.session()
+        with this_process().lock:
+            if self._mutex_client is None and not session.is_closed:
+                second = session.cluster._with_process_lifetime()  # noqa: SLF001
+                self._mutex_client = None if second is None else ClusterBase(second)
+            return self._mutex_client or self
+
+
+def _unpickled(cluster: ClusterWithMutexes, name: str, reentrant: bool) -> Mutex:
+    return cluster.mutex(name, reentrant)
+
+
+def _timeout_s(timeout: Duration | None, *, is_blocking: bool) -> float | None:
+    """Convert the arguments of `threading.Lock.acquire`, and raise the same errors."""
+    if timeout is None or timeout == -1:
+        return None if is_blocking else 0
+    if not is_blocking:
+        raise ValueError(f"acquire(blocking=False, timeout={timeout!r}): pass only one of them")
+    timeout_s = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    if not timeout_s >= 0:
+        raise ValueError(f"timeout={timeout!r}: pass seconds, or -1 to wait without a limit")
+    if timeout_s > threading.TIMEOUT_MAX:
+        raise OverflowError(f"timeout={timeout!r} is too large: pass -1 to wait without a limit")
+    return None if timeout_s > DURATION_MAX_S else float(timeout_s)
