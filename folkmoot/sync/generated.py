@@ -90,7 +90,8 @@ from folkmoot.sync.grant import (
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease, async_lease
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.mutex import ClusterWithMutexes
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.transaction import Transaction
@@ -4178,7 +4179,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         "async with": "with folkmoot.sync.open() as cluster:",
     }
 )
-class Cluster(ClusterBase):
+class Cluster(ClusterWithMutexes):
     """A client session, and the entry point to every primitive.
 
     Create one with `folkmoot.sync.open()` and enter it with `with`. Entering does not wait for a
