@@ -177,8 +177,11 @@ class LeaseClaim(Claim):
     def _send_release(self, outcome: Outcome | None = None) -> None:
         if self.ending is not None and self.ending.cause == EXPIRED:
             self.withdraw_attempt()  # another process may have continued with the grant
-        else:
-            self._send(*self.release_command(outcome), self.scope)
+            return
+        operation, args = self.release_command(outcome)
+        # A withdrawal names the request, which another process may have repeated for a new grant.
+        is_ambiguous = operation is self.kind.withdraw and self.request.is_repeatable and self.token
+        self._send(operation, args, self.lease.scope(self.fence if is_ambiguous else None))
 
     def _send(
         self, operation: Callable[..., object], args: tuple[object, ...], scope: LeaseScope
@@ -226,7 +229,11 @@ class _Release(Undo):
         elif isinstance(error, LeaseLost):
             claim.lease.end(Ending(EXPIRED, self.index))
             self.waiter.set_result(None)
-        elif error is None or (self._may_be_applied and isinstance(error, NotHeld)):
+        elif (
+            error is None
+            or isinstance(error, Fenced)  # there is nothing left to withdraw
+            or (self._may_be_applied and isinstance(error, NotHeld))
+        ):
             claim.released()
             self.waiter.set_result(None)
         else:
