@@ -44,9 +44,9 @@ class EventsOnceInOrder(Checker):
     The same where it breaks in the entry of the resync, which is taken back then.
     Also those of a resource whose resync waits for a batch with room.
     """
-    overheard: dict[int, set[int]] = attrs.field(factory=dict)
-    """Session -> positions of a lease's events about resources that the session has not opened.
-    Its client ignores them.
+    overheard: dict[int, dict[int, int]] = attrs.field(factory=dict)
+    """Session -> position -> resource, of a lease's events about resources that the session has not
+    opened. Its client ignores them.
     """
     _opened: set[tuple[int, int]] = attrs.field(factory=set)
     _positions: dict[tuple[int, int], list[int]] = attrs.field(factory=dict)
@@ -64,7 +64,7 @@ class EventsOnceInOrder(Checker):
                     if has_ended and self.world.options.small_limits:
                         self.droppable.setdefault(session, set()).update(positions)
                     if self._is_overheard(session, resource_id):
-                        self.overheard.setdefault(session, set()).add(len(stream))
+                        self.overheard.setdefault(session, {})[len(stream)] = resource_id
                     positions.append(len(stream))
                     stream.append((index, kind, payload))
                     if kind == "resync":
@@ -85,7 +85,7 @@ class EventsOnceInOrder(Checker):
         session = client.session_id
         stream = self.published.get(session, [])
         got = (event.index, event.kind, event.payload)
-        at = self._next(session, stream, got)
+        at = self._next(session, stream, got, event.target.id)
         self.delivered[session] = at + 1
         expected = stream[at] if at < len(stream) else None
         if got != expected:
@@ -94,14 +94,17 @@ class EventsOnceInOrder(Checker):
                 f"published was {expected}"
             )
 
-    def _next(self, session: int, stream: list[Published], got: Published | None = None) -> int:
+    def _next(
+        self, session: int, stream: list[Published], got: Published | None = None, of: int = 0
+    ) -> int:
         """The position of the next event to be delivered, if not past one that is `got`."""
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
-        while at < len(stream) and stream[at] != got:
+        overheard = self.overheard.get(session, {})
+        while at < len(stream) and (stream[at] != got or overheard.get(at, of) != of):
             index, kind, _ = stream[at]
             may_be_gone = index < cut_index or at in self.droppable.get(session, ())
             is_owed = not may_be_gone or kind in KEPT or kind == "resync"
-            if is_owed and at not in self.overheard.get(session, ()):
+            if is_owed and at not in overheard:
                 break
             at += 1
         return at
