@@ -35,7 +35,8 @@ def carry(value: Any, depth: int = ANSWER_DEPTH_MAX) -> tuple[object, int]:
     if kind is bytes or (kind is str and value.isascii()):
         return value, len(value)
     if kind in _ATOMS:
-        _check_integers((value,))
+        if value is not None and not INT_MIN <= value <= INT_MAX:
+            raise BadAnswer(f"an integer of {value.bit_length()} bits")
         return value, 8
     if kind is list or kind is tuple or kind is dict:
         if not depth:
@@ -51,14 +52,14 @@ def carry(value: Any, depth: int = ANSWER_DEPTH_MAX) -> tuple[object, int]:
     return (copy, len(data)) if kind is str or kind is float else carry(copy, depth)
 
 
-def _carry_list(value: Sequence[object], depth: int) -> tuple[list[object], int]:
-    if _ATOMS.issuperset(map(type, value)):  # the common ones, at a third of the price
-        _check_integers(value)
-        return list(value), 8 + 8 * len(value)
+def _carry_list(value: Sequence[Any], depth: int) -> tuple[list[object], int]:
     copy, total_bytes = list(value), 8
     for position, item in enumerate(copy):
-        if type(item) is int and INT_MIN <= item <= INT_MAX:  # as `carry`, without the call
+        kind = type(item)  # the common ones are handled as by `carry`, without the call
+        if (kind is int and INT_MIN <= item <= INT_MAX) or item is None:
             total_bytes += 8
+        elif kind is bytes or (kind is str and item.isascii()):
+            total_bytes += len(item)
         else:
             copy[position], size_bytes = carry(item, depth - 1)
             total_bytes += size_bytes
@@ -71,12 +72,6 @@ def _carry_dict(value: dict[object, object], depth: int) -> tuple[dict[object, A
     keys, keys_bytes = _carry_list(list(value), 1)
     values, values_bytes = _carry_list(list(value.values()), depth)
     return dict(zip(keys, values, strict=True)), keys_bytes + values_bytes
-
-
-def _check_integers(atoms: Sequence[Any]) -> None:
-    for atom in atoms:
-        if atom is not None and not INT_MIN <= atom <= INT_MAX:
-            raise BadAnswer(f"an integer of {atom.bit_length()} bits")
 
 
 def carry_error(error: CommandError) -> tuple[list[object], int]:

@@ -312,7 +312,7 @@ class CommandRunner:
         """
         context, directory = self._context, self._directory
         attempt = operation[3][ATTEMPT_AT]
-        if attempt:
+        if attempt and session.id not in lease.followers:
             directory.follow_lease(lease, session.id)
         context.lease, context.folkmoot_attempt = lease, attempt
         try:

@@ -83,7 +83,7 @@ class LeaseCommands(PolicyCommands):
         lease = Lease.new(context.index, secret_hash, ttl_ms, name, context.time)
         lease.label, lease.origin, lease.identity = label, creator.origin, context.identity
         table.extend(lease, context.time, ttl_ms)
-        table.clock.promise()
+        table.promise(lease, context.time)
         self._changes.add_session(lease)
         self._sessions.add(lease)
         self._deadlines.is_earlier = True  # the leader has to plan for its expiry
@@ -95,19 +95,18 @@ class LeaseCommands(PolicyCommands):
     @for_anybody
     def renew_lease(self, context: EntryContext, ttl_ms: Ttl | None) -> Terms:
         """Make the scope's lease last at least `ttl_ms` from now; None means its own TTL."""
-        lease = _in_scope(context)
+        lease, table = _in_scope(context), self._sessions.leases
         self._changes.touch_session(lease)
-        self._sessions.leases.extend(lease, context.time, ttl_ms or lease.timeout_ms)
-        return self.inspect_lease(context)
+        table.extend(lease, context.time, ttl_ms or lease.timeout_ms)
+        return table.promise(lease, context.time), lease.timeout_ms, lease.label
 
     @command
     @frees
     @for_anybody
     def inspect_lease(self, context: EntryContext) -> Terms:
         """Return the terms of the scope's lease. A query could overstate the remaining time."""
-        lease, table = _in_scope(context), self._sessions.leases
-        table.clock.promise()
-        return table.expiry(lease) - context.time, lease.timeout_ms, lease.label
+        lease = _in_scope(context)
+        return self._sessions.leases.promise(lease, context.time), lease.timeout_ms, lease.label
 
     @command
     @frees
@@ -182,10 +181,9 @@ class LeaseCommands(PolicyCommands):
         return lease
 
     def follow_lease(self, lease: Lease, session_id: int) -> None:
-        """Send a lease's events to a session from now on."""
-        if session_id not in lease.followers:
-            self._changes.touch_session(lease)
-            lease.followers = (*filter(self._sessions.get, lease.followers), session_id)
+        """Send a lease's events to a session that is not a follower yet."""
+        self._changes.touch_session(lease)
+        lease.followers = (*filter(self._sessions.get, lease.followers), session_id)
 
 
 LEASE_COMMANDS = frozenset(LeaseCommands.commands.keys() - PolicyCommands.commands.keys())

@@ -111,15 +111,6 @@ class LeaseClock:
             self.offset_ms += max(0, anchor_ms - self.anchor_ms - _ROUNDING_MS)
         self.boot_id, self.anchor_ms, self.is_anchored = boot_id, anchor_ms, True
 
-    def promise(self) -> None:
-        """Note that a client is told how long its lease lasts.
-
-        Downtime before this moment must not be counted afterwards, so an anchor of an earlier term
-        is dropped.
-        """
-        if not self.is_anchored:
-            self.boot_id, self.anchor_ms = b"", 0
-
 
 class LeaseTable:
     """All live leases, by number and by expiry.
@@ -167,6 +158,17 @@ class LeaseTable:
         """Make a lease last at least `ttl_ms` from this log time."""
         lease.last_seen = time
         lease.expires_at = max(lease.expires_at, time + self.clock.offset_ms + ttl_ms)
+
+    def promise(self, lease: Lease, time: int) -> int:
+        """Return how long a lease still lasts at this log time, for a client that will rely on it.
+
+        Downtime before this moment must not be counted afterwards, so an anchor of an earlier term
+        is dropped.
+        """
+        clock = self.clock
+        if not clock.is_anchored:
+            clock.boot_id, clock.anchor_ms = b"", 0
+        return lease.expires_at - clock.offset_ms - time
 
     def expiry(self, lease: Lease) -> int:
         """Return the log time at which a lease expires, unless more downtime is proved."""
