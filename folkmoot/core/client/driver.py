@@ -360,7 +360,7 @@ class SessionDriver(ABC, Generic[Handle]):
         pipeline = self.core.pipeline
         if len(pipeline.outbox) >= self.config.outbox_max:
             raise self._overloaded(len(pipeline.outbox))
-        if len(call.body) > SMALL_BYTES or not call.target.id:
+        if len(call.body) > SMALL_BYTES or not call.target.known:
             self._check_size(call)
         pipeline.issue(call)
         if not self._is_turn_asked:

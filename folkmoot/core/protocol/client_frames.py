@@ -421,7 +421,7 @@ def check_operation(operation: object) -> None:
     if len(operation) == 4:
         fence = operation[3]
         if type(fence) is not list or (
-            tuple(map(type, fence)) != (int, int) and not is_lease_scope(fence)
+            tuple(map(type, fence)) != (int, int) if len(fence) == 2 else not is_lease_scope(fence)
         ):
             raise RemoteProtocolError("a fence is [resource id, token], or a lease scope")
 
