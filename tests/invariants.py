@@ -405,7 +405,8 @@ def _(it: SessionTable) -> None:
     for time, session_id in it._heap:
         times.setdefault(session_id, []).append(time)
     for session in it:
-        assert min(times[session.id]) <= it.expiry(session)
+        assert session.witness or min(times[session.id]) <= it.expiry(session)
+    assert it.witnessed == {one.id: one for one in (*it, *it.leaving.values()) if one.witness}
     assert it.kept.sessions == len(it)
     assert it.kept.size_bytes == sum(one.kept_bytes for one in it)
     assert it._owners == it._sessions | it.leases.by_number

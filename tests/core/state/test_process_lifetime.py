@@ -14,6 +14,7 @@ from folkmoot.core.state.sessions import (
     encode_restored,
     hash_secret,
 )
+from tests import invariants
 from tests.core.scratch import Client
 from tests.core.state.test_leases import LOCK, holders, new_log
 
@@ -24,6 +25,7 @@ DAY_MS = 86_400_000
 def log():
     log = new_log()
     yield log
+    invariants.check(log.mux)
     log.restart()
     assert log.replay().digest() == log.mux.digest()
 
