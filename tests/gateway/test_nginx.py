@@ -1,0 +1,83 @@
+"""The nginx configuration in the manual works in front of two gateways."""
+
+import re
+import shutil
+import socket
+import subprocess
+from contextlib import AsyncExitStack, contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from folkmoot.settings import certificates
+from tests.gateway.support import Api, running, until
+
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.e2e,
+    pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx"),
+]
+
+MANUAL = Path(__file__).parents[2] / "docs" / "gateway.md"
+HOST = "gateway.example.com"
+
+
+@contextmanager
+def nginx(directory, gateway_ports):
+    """Run the manual's configuration on free ports. Yield the one that it listens on."""
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    text = re.search(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
+    for old, new in zip((7480, 7481), gateway_ports, strict=True):
+        text = text.replace(f":{old};", f":{new};")
+    assert "listen 443 " in text
+    text = text.replace("listen 443 ", f"listen 127.0.0.1:{port} ")
+    certificates.make_authority(directory / "ca", "test")
+    issued, _ = certificates.issue(directory / "ca", "node", "1", hosts=["127.0.0.1"])
+    shutil.copytree(issued, directory, dirs_exist_ok=True)
+    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+    paths = "".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)
+    (directory / "nginx.conf").write_text(
+        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}\n"
+        f"http {{ access_log off; gzip on; gzip_types application/json; {paths}\n{text}}}"
+    )
+    with subprocess.Popen(["nginx", "-p", directory, "-c", directory / "nginx.conf"]) as child:
+        try:
+            yield port
+        finally:
+            child.kill()
+
+
+async def test_documented_configuration(node, tmp_path):
+    url = f"folkmoot://{node.client_address}"
+    async with AsyncExitStack() as stack, AsyncExitStack() as gateways:
+        ports = [
+            (await gateways.enter_async_context(running(url, allowed_hosts=(HOST,)))).base_url.port
+            for _ in range(2)
+        ]
+        proxy = SimpleNamespace(
+            address=f"https://127.0.0.1:{stack.enter_context(nginx(tmp_path, ports))}"
+        )
+        await until((tmp_path / "nginx.pid").exists)
+        api = await stack.enter_async_context(Api(proxy, headers={"Host": HOST}))
+
+        grant = await api.ok("POST locks/jobs%2F8/acquire")
+        for _ in range(2):
+            await api.ok(f"POST grants/{grant['id']}/renew")
+        await api.ok(f"DELETE grants/{grant['id']}")
+
+        key = "maps/m/keys/https%3A%2F%2Fexample.com%2Fa"
+        async with api.events("maps/m/events") as read:
+            await read()
+            await api.ok(f"PUT {key}", "x" * 100)
+            assert (await read())[1]["key"] == "https://example.com/a"
+        tag = (await api.get(key)).headers["etag"]
+        assert tag.startswith("W/"), "compression weakens it"
+        await api.ok(f"PUT {key}", 2, headers={"If-Match": tag})
+
+        await gateways.aclose()
+        response = await api.get("maps/m/events", headers={"Accept": "text/event-stream"})
+        assert (response.status_code, response.text) == (200, "retry: 1000\n\n")
+        assert response.headers["content-type"] == "text/event-stream"
+        assert (await api.do(f"PUT {key}", 3)).status_code == 502
