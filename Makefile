@@ -20,6 +20,7 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.stamp
 RUN := $(VENV)/.run
 SITE := $(VENV)/.site
+TSC := clients/typescript/node_modules/.package-lock.json
 LOWEST := build/lowest
 PYTEST := pytest -q --dist worksteal
 QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
@@ -44,7 +45,7 @@ demo: $(RUN) ## three local servers at work; the leader is killed and the cluste
 test: $(STAMP) ## run the quick suite: about 2.5 minutes on two cores
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
-test-long: $(STAMP) $(BIN)/uwsgi ## run all other tests: real processes, faults, simulated clusters
+test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
 	$(BIN)/$(PYTEST) $(LONG) $(ARGS)
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
@@ -126,6 +127,7 @@ setup: $(STAMP) ## make or refresh the virtual environment
 
 clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build dist .hypothesis .mypy_cache .pytest_cache .ruff_cache
+	rm -rf clients/typescript/node_modules clients/typescript/dist
 
 # An environment that is already there is adopted. uvloop (the extra `fast`) is compiled where there
 # is no wheel for the platform: without it everything still works, only slower.
@@ -153,6 +155,10 @@ $(STAMP): pyproject.toml | $(BIN)/python
 # Compiled from source, and needed only by the long suite.
 $(BIN)/uwsgi: | $(STAMP)
 	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
+
+$(TSC): clients/typescript/package.json
+	@cd $(<D) && npm install --silent --no-audit --no-fund && touch $(CURDIR)/$@ || \
+	  echo "npm could not install TypeScript: the TypeScript library's tests will be skipped."
 
 $(LOWEST)/.stamp: pyproject.toml tests/lowest_versions.py | $(STAMP)
 	@echo "Installing the lowest supported versions into $(LOWEST) ..."

@@ -54,7 +54,9 @@ plugins:
             show_symbol_type_toc: true
             signature_crossrefs: true
 
-not_in_nav: examples/*
+not_in_nav: |
+  examples/*
+  clients/*
 
 validation:
   links: { absolute_links: warn, anchors: warn, not_found: warn, unrecognized_links: warn }

@@ -53,6 +53,9 @@ def on_files(files: Files, config: Any) -> Files:
     made["examples/index.md"] = "# Examples\n\n| program | |\n|---|---|\n" + "\n".join(rows) + "\n"
     for path in (*(ROOT / "deploy").rglob("*.*"), *(ROOT / "examples/gateway").glob("*.*")):
         made[path.relative_to(ROOT).as_posix()] = path.read_text(encoding="utf-8")
+    for path in (ROOT / "clients").glob("*/README.md"):
+        text = path.read_text(encoding="utf-8").replace("](../../docs/", "](../../")
+        made[path.relative_to(ROOT).as_posix()] = text
     for name, text in made.items():
         files.append(File.generated(config, name, content=text))
     return files
@@ -70,7 +73,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*SECURITY\.md", f"]({up}threat-model.md", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CHANGELOG\.md", f"]({up}changelog.md", markdown)
-    markdown = re.sub(r"\]\((?:\.\./)+(deploy|examples/gateway)/", rf"]({up}\1/", markdown)
+    markdown = re.sub(r"\]\((?:\.\./)+(clients|deploy|examples/gateway)/", rf"]({up}\1/", markdown)
     if page.file.src_uri in ("contributing.md", "threat-model.md", "changelog.md"):
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)

@@ -1,0 +1,237 @@
+// Package folkmoot is a client for the Folkmoot HTTP gateway. It provides locks, elections,
+// leases, maps, counters and topics, and fails over between gateways.
+//
+// All types are safe for concurrent use.
+package folkmoot
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// Test for these errors with errors.Is.
+var (
+	ErrNotFound       = errors.New("folkmoot: not found")
+	ErrConflict       = errors.New("folkmoot: the version has changed")
+	ErrLost           = errors.New("folkmoot: the lease or grant is lost")
+	ErrOutcomeUnknown = errors.New("folkmoot: the write may have been applied")
+)
+
+// Error is a failed request.
+type Error struct {
+	Status  int    // the HTTP status, or 0 if there was no response
+	Code    string // the gateway's stable code, such as "fenced"
+	Detail  string
+	Applied string // "no", "yes" or "unknown"
+	cause   error
+}
+
+func (e *Error) Error() string {
+	return fmt.Sprintf("folkmoot: %s (%s, applied: %s)", e.Detail, e.Code, e.Applied)
+}
+
+// Unwrap returns the network error, if any.
+func (e *Error) Unwrap() error { return e.cause }
+
+// Is matches the errors of this package.
+func (e *Error) Is(target error) bool {
+	return target == ErrNotFound && e.Code == "not_found" ||
+		target == ErrConflict && e.Code == "condition_failed" ||
+		target == ErrLost && (e.Status == http.StatusGone || e.Code == "fenced") ||
+		target == ErrOutcomeUnknown && e.Applied == "unknown"
+}
+
+// temporary reports whether another gateway, or a later attempt, could succeed.
+func temporary(err error) bool {
+	var e *Error
+	return errors.As(err, &e) &&
+		(e.Status == 0 || e.Status >= 500 && e.Status != http.StatusNotImplemented)
+}
+
+// Config configures a Client. Only URLs is required.
+type Config struct {
+	URLs       []string      // such as "http://127.0.0.1:7480"
+	Token      string        // an access token, for a cluster with TLS
+	HTTPClient *http.Client  // for a private CA; leave its Timeout unset, or it ends watches
+	Timeout    time.Duration // for a request and its retries, 30 s by default; one attempt gets half
+}
+
+// Client sends requests to one gateway until that fails, and then to the next.
+type Client struct {
+	urls    []string
+	token   string
+	http    http.Client
+	timeout time.Duration
+	current atomic.Uint32
+}
+
+// New returns a client. It does not connect.
+func New(config Config) (*Client, error) {
+	if len(config.URLs) == 0 || config.Timeout < 0 {
+		return nil, errors.New("folkmoot: Config needs at least one URL, and no negative Timeout")
+	}
+	c := &Client{token: strings.TrimSpace(config.Token), timeout: cmp.Or(config.Timeout, 30*time.Second)}
+	for _, text := range config.URLs {
+		u, err := url.Parse(text)
+		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+			return nil, fmt.Errorf("folkmoot: %q is not a gateway URL like http://127.0.0.1:7480", text)
+		}
+		c.urls = append(c.urls, strings.TrimRight(text, "/")+"/v1/")
+	}
+	c.http = *cmp.Or(config.HTTPClient, http.DefaultClient)
+	// Following a redirect could turn a write into a GET that succeeds.
+	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
+	return c, nil
+}
+
+type request struct {
+	method, path  string
+	query, header map[string]string
+	body          any
+	repeatable    bool          // safe to send again if the outcome is unknown, as every GET is
+	timeout       time.Duration // of one attempt
+}
+
+// call sends a request until it succeeds or must not be repeated, and decodes the response.
+func call[T any](ctx context.Context, c *Client, r request) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	for failures := 0; ; failures++ {
+		result, err := attempt[T](ctx, c, r)
+		var e *Error
+		if !errors.As(err, &e) || !temporary(e) || e.Applied != "no" && !r.repeatable {
+			return result, err
+		}
+		if !pause(ctx, failures) {
+			return result, fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+// attempt sends a request once. After a temporary error, the client moves to the next gateway.
+func attempt[T any](ctx context.Context, c *Client, r request) (result T, err error) {
+	gateway := c.current.Load()
+	limited, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, c.timeout/2))
+	defer cancel()
+	defer func() {
+		if temporary(err) && !errors.Is(ctx.Err(), context.Canceled) {
+			c.current.CompareAndSwap(gateway, gateway+1)
+		}
+	}()
+	body, err := c.open(limited, gateway, r)
+	if err != nil {
+		return result, err
+	}
+	defer body.Close()
+	data, err := io.ReadAll(body)
+	if err != nil {
+		return result, r.failure(err, true)
+	}
+	if len(data) > 0 {
+		if err := json.Unmarshal(data, &result); err != nil {
+			return result, fmt.Errorf("folkmoot: cannot decode the response: %w", err)
+		}
+	}
+	return result, nil
+}
+
+// open returns the body of a successful response.
+func (c *Client) open(ctx context.Context, gateway uint32, r request) (io.ReadCloser, error) {
+	var body []byte
+	if r.body != nil {
+		var err error
+		if body, err = json.Marshal(r.body); err != nil {
+			return nil, fmt.Errorf("folkmoot: cannot encode the value: %w", err)
+		}
+	}
+	query := url.Values{"numbers": {"plain"}}
+	for name, value := range r.query {
+		query.Set(name, value)
+	}
+	var connecting atomic.Bool // a request that fails in this state was not sent
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: func(string) { connecting.Store(true) },
+		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
+	})
+	target := c.urls[gateway%uint32(len(c.urls))] + r.path + "?" + query.Encode()
+	req, err := http.NewRequestWithContext(ctx, r.method, target, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	if err := ctx.Err(); err != nil {
+		return nil, r.failure(err, false)
+	}
+	for name, value := range r.header {
+		req.Header.Set(name, value)
+	}
+	if c.token != "" {
+		req.Header.Set("Authorization", "Bearer "+c.token)
+	}
+	response, err := c.http.Do(req)
+	if err != nil {
+		return nil, r.failure(errors.Unwrap(err), !connecting.Load()) // without the URL's secret ID
+	}
+	if response.StatusCode/100 == 2 {
+		return response.Body, nil
+	}
+	defer response.Body.Close()
+	var problem Error
+	if json.NewDecoder(response.Body).Decode(&problem) != nil || problem.Applied == "" { // a proxy's
+		problem = *r.failure(errors.New("HTTP "+response.Status), true)
+		problem.Status = response.StatusCode
+	}
+	return nil, &problem
+}
+
+func (r request) failure(cause error, sent bool) *Error {
+	e := &Error{Code: "network", Detail: cause.Error(), Applied: "no", cause: cause}
+	if sent && r.method != http.MethodGet {
+		e.Applied = "unknown"
+	}
+	return e
+}
+
+func (r request) with(name, value string) request {
+	query := map[string]string{name: value}
+	maps.Copy(query, r.query)
+	r.query = query
+	return r
+}
+
+// pause backs off, with jitter. It returns false if ctx ends first.
+func pause(ctx context.Context, failures int) bool {
+	limit := 10 * time.Millisecond << min(failures, 5)
+	return sleep(ctx, limit/2+rand.N(limit/2))
+}
+
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+// segment encodes a name or key. URL parsers would remove "", "." and "..".
+func segment(name string) string {
+	if name == "" || name == "." || name == ".." {
+		return "," + name
+	}
+	return url.PathEscape(name)
+}
+
+func seconds(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', -1, 64) }

@@ -1,0 +1,169 @@
+package folkmoot
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+)
+
+type resource struct {
+	client *Client
+	path   string
+}
+
+func (r resource) get(suffix string) request {
+	return request{method: "GET", path: r.path + suffix}
+}
+
+func (r resource) write(method, suffix string, body any, options []Option) request {
+	req := request{method: method, path: r.path + suffix, body: body}
+	for _, option := range options {
+		req = req.with(option.name, option.value)
+	}
+	return req
+}
+
+type written struct {
+	Revision, Value int64
+	Deleted         bool
+}
+
+// Option modifies a write.
+type Option struct{ name, value string }
+
+// Fence makes a write fail with ErrLost unless the grant is still held when it is applied.
+func Fence(grant *Grant) Option { return Option{"fence", grant.fence} }
+
+// ExpireAfter deletes a map key after ttl.
+func ExpireAfter(ttl time.Duration) Option { return Option{"ttl", seconds(ttl)} }
+
+// OwnedBy deletes a map key when the lease ends.
+func OwnedBy(lease *Lease) Option { return Option{"lease", lease.id} }
+
+// Map holds values of type T, encoded with encoding/json.
+type Map[T any] struct{ resource }
+
+// Item is a key and its value.
+type Item[T any] struct {
+	Key   string
+	Value T
+}
+
+// NewMap returns the map with this name.
+func NewMap[T any](c *Client, name string) Map[T] {
+	return Map[T]{resource{c, "maps/" + segment(name)}}
+}
+
+// Get returns a key's value and version. For a missing key, it returns zeros and ErrNotFound.
+func (m Map[T]) Get(ctx context.Context, key string) (value T, version int64, err error) {
+	entry, err := call[struct {
+		Value   T
+		Version int64
+	}](ctx, m.client, m.get("/keys/"+segment(key)))
+	return entry.Value, entry.Version, err
+}
+
+// Set sets a key and returns its new version.
+func (m Map[T]) Set(ctx context.Context, key string, value T, options ...Option) (int64, error) {
+	w, err := call[written](ctx, m.client, m.write("PUT", "/keys/"+segment(key), &value, options))
+	return w.Revision, err
+}
+
+// CompareAndSwap is like Set, but returns ErrConflict unless the key has this version.
+// Version 0 means that the key must not exist.
+func (m Map[T]) CompareAndSwap(ctx context.Context, key string, version int64, value T, options ...Option) (int64, error) {
+	r := m.write("PUT", "/keys/"+segment(key), &value, options)
+	r.header = map[string]string{"If-Match": fmt.Sprintf(`"%d"`, version)}
+	if version == 0 {
+		r.header = map[string]string{"If-None-Match": "*"}
+	}
+	w, err := call[written](ctx, m.client, r)
+	return w.Revision, err
+}
+
+// Delete deletes a key and reports whether it existed.
+func (m Map[T]) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
+	w, err := call[written](ctx, m.client, m.write("DELETE", "/keys/"+segment(key), nil, options))
+	return w.Deleted, err
+}
+
+// List returns the items whose keys have this prefix, in order. It reads one page at a time.
+func (m Map[T]) List(ctx context.Context, prefix string) ([]Item[T], error) {
+	return m.list(ctx, prefix, "")
+}
+
+func (m Map[T]) list(ctx context.Context, prefix, cursor string) (items []Item[T], err error) {
+	r := m.get("").with("prefix", prefix).with("limit", "1000")
+	for {
+		p, err := call[page[T]](ctx, m.client, r.with("cursor", cursor))
+		if err != nil {
+			return nil, err
+		}
+		if items, cursor = append(items, p.Items...), p.Next; cursor == "" {
+			return items, nil
+		}
+	}
+}
+
+// Watch yields "resync" with all Items that have this prefix, then "set" and "deleted" events.
+func (m Map[T]) Watch(ctx context.Context, prefix string) Events[T] {
+	rest := func(cursor string) ([]Item[T], error) { return m.list(ctx, prefix, cursor) }
+	return watch(ctx, m.client, m.get("/events").with("prefix", prefix), rest)
+}
+
+// Counter is a 64-bit integer that starts at 0.
+type Counter struct{ resource }
+
+// NewCounter returns the counter with this name.
+func NewCounter(c *Client, name string) Counter {
+	return Counter{resource{c, "counters/" + segment(name)}}
+}
+
+// Get returns the value.
+func (c Counter) Get(ctx context.Context) (int64, error) {
+	w, err := call[written](ctx, c.client, c.get(""))
+	return w.Value, err
+}
+
+// Add adds to the counter and returns the new value.
+func (c Counter) Add(ctx context.Context, by int64, options ...Option) (int64, error) {
+	r := c.write("POST", "/add", nil, options).with("by", strconv.FormatInt(by, 10))
+	w, err := call[written](ctx, c.client, r)
+	return w.Value, err
+}
+
+// Set sets the value.
+func (c Counter) Set(ctx context.Context, value int64, options ...Option) error {
+	_, err := call[written](ctx, c.client, c.write("PUT", "", value, options))
+	return err
+}
+
+// Watch yields "resync" and "set" events. Each sets Value.
+func (c Counter) Watch(ctx context.Context) Events[int64] {
+	return watch[int64](ctx, c.client, c.get("/events"), nil)
+}
+
+// Topic delivers messages of type T to all subscribers.
+type Topic[T any] struct{ resource }
+
+// NewTopic returns the topic with this name.
+func NewTopic[T any](c *Client, name string) Topic[T] {
+	return Topic[T]{resource{c, "topics/" + segment(name)}}
+}
+
+// Publish publishes a message and returns its revision.
+func (t Topic[T]) Publish(ctx context.Context, value T, options ...Option) (int64, error) {
+	w, err := call[written](ctx, t.client, t.write("POST", "/messages", &value, options))
+	return w.Revision, err
+}
+
+// Subscribe yields "ready", then a "message" for each new message. "resync" marks lost messages.
+func (t Topic[T]) Subscribe(ctx context.Context) Events[T] {
+	return watch[T](ctx, t.client, t.get("/events"), nil)
+}
+
+// SubscribeSince starts with the retained messages after a revision, instead of "ready".
+func (t Topic[T]) SubscribeSince(ctx context.Context, revision int64) Events[T] {
+	return watch[T](ctx, t.client, t.get("/events").with("since", strconv.FormatInt(revision, 10)), nil)
+}

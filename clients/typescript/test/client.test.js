@@ -1,0 +1,169 @@
+import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import http from "node:http";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../dist/index.js";
+
+const gateway = process.env.FOLKMOOT_GATEWAY;
+assert(gateway, "set FOLKMOOT_GATEWAY to a gateway's URL");
+const client = new Client(gateway);
+const ttlMs = 3000;
+const unused = () => `ts/, ${randomUUID()}`;
+
+/** Forwards to the gateway. Its mode is "", "hang", or a path suffix whose responses it drops. */
+async function proxy(t) {
+  const server = http.createServer((request, response) => {
+    if (server.mode === "hang") return;
+    const options = { method: request.method, headers: request.headers, agent: false };
+    const upstream = http.request(gateway + request.url, options, (reply) => {
+      if (server.mode && request.url.includes(`${server.mode}?`)) response.destroy();
+      else reply.on("error", () => {}).pipe(response.writeHead(reply.statusCode, reply.headers));
+    });
+    request.pipe(upstream.on("error", () => response.destroy()));
+    response.on("close", () => upstream.destroy());
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return Object.assign(server, { mode: "", url: `http://127.0.0.1:${server.address().port}` });
+}
+
+describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
+  it("callers of one client exclude each other", async () => {
+    const name = unused();
+    const waiting = new AbortController();
+    const first = await client.lock(name, { ttlMs, signal: waiting.signal });
+    waiting.abort();
+    const impatient = client.lock(name, { ttlMs: 60_000, signal: AbortSignal.timeout(ttlMs + 1000) });
+    await assert.rejects(impatient, { name: "TimeoutError" });
+    assert(!first.signal.aborted);
+    await first[Symbol.asyncDispose]();
+    assert(first.signal.aborted);
+    const signal = AbortSignal.timeout(ttlMs); // too short if the waiter is still queued
+    assert((await client.withLock(name, (second) => second.token, { signal })) > first.token);
+    await assert.rejects(client.counter(unused()).add(1, { fence: first }), { code: "fenced" });
+  });
+
+  it("a holder stops before its successor starts", async (t) => {
+    const [name, server] = [unused(), await proxy(t)];
+    const first = await new Client(server.url).lock(name, { ttlMs });
+    let reason;
+    first.signal.onabort = () => (reason = first.signal.reason);
+    server.mode = "hang";
+    await client.withLock(name, () => assert.equal(reason?.code, "lease_lost"));
+  });
+
+  it("renewal leaves a gateway that hangs", async (t) => {
+    const server = await proxy(t);
+    const work = async (lock) => {
+      server.mode = "hang";
+      await sleep(ttlMs + 1000);
+      await client.counter(unused()).add(1, { fence: lock });
+    };
+    await new Client([server.url, gateway]).withLock(unused(), work, { ttlMs });
+  });
+
+  it("a revoked grant is lost at the next renewal", async () => {
+    const work = async (lock) => {
+      await fetch(`${gateway}/v1/grants/${lock.grantId}`, { method: "DELETE" });
+      await once(lock.signal, "abort");
+    };
+    await assert.rejects(client.withLock(unused(), work, { ttlMs }), { code: "grant_lost" });
+  });
+
+  it("only safe requests are repeated", async (t) => {
+    const [name, server, closed] = [unused(), await proxy(t), await proxy(t)];
+    server.mode = "/add";
+    await assert.rejects(new Client([server.url, gateway]).counter(name).add(), { applied: "unknown" });
+    assert.equal(await client.counter(name).get(), 1n);
+
+    server.mode = "/acquire";
+    await new Client([server.url, gateway]).withLock(unused(), () => {}, { ttlMs: 30 * 86_400_000 });
+
+    closed.close();
+    assert.equal(await new Client([closed.url, gateway]).counter(name).add(2n ** 60n), 2n ** 60n + 1n);
+    const down = new Client(closed.url, { timeoutMs: 300 }).counter(name);
+    await assert.rejects(down.get(), { code: "network", applied: "no" });
+    await assert.rejects(down.watch().next(), { code: "network" });
+  });
+
+  it("map", async () => {
+    const [map, lease] = [client.map(unused()), await client.lease()];
+    for (const key of ["", ".", "..", ",", ",.", "a/b c?%+é", "events"]) {
+      assert.equal(await map.get(key), undefined);
+      assert(await map.compareAndSwap(key, 0, null));
+      const { version } = await map.get(key);
+      assert(await map.compareAndSwap(key, version, { key }, { lease }));
+      for (const stale of [0, version]) assert(!(await map.compareAndSwap(key, stale, 3)));
+      assert.deepEqual((await map.get(key)).value, { key });
+    }
+    assert.equal((await map.list({ prefix: "a/b " }))[0].key, "a/b c?%+é");
+    assert(await map.delete(""));
+    assert(await lease.release());
+    assert.deepEqual(await map.list(), []);
+  });
+
+  it("resync has every page", async () => {
+    const name = unused();
+    for (let batch = 0; batch < 11; batch++) {
+      const write = (_, n) => ({ op: "map.set", name, key: `${batch} ${n}`, value: n });
+      const body = JSON.stringify(Array.from({ length: 100 }, write));
+      await fetch(`${gateway}/v1/transactions`, { method: "POST", body });
+    }
+    const events = client.map(name).watch();
+    assert.equal((await events.next()).value.items.length, 1100);
+    const value = "é\u2028\n".repeat(50_000);
+    const revision = await client.map(name).set("k", value);
+    assert.deepEqual((await events.next()).value, { type: "set", key: "k", value, revision });
+    await events.return();
+  });
+
+  it("a subscription resumes on another gateway", async (t) => {
+    const [name, server, seen] = [unused(), await proxy(t), []];
+    for await (const event of new Client([server.url, gateway]).topic(name).subscribe()) {
+      if (seen.push(event.value ?? event.type) === 4) break;
+      server.closeAllConnections();
+      await client.topic(name).publish(seen.length);
+    }
+    assert.deepEqual(seen, ["ready", 1, 2, 3]);
+  });
+
+  it("election", async () => {
+    const [election, watching] = [client.election(unused()), new AbortController()];
+    const events = election.watch({ signal: watching.signal });
+    const next = () => events.next().then(({ value }) => [value.type, value.leader?.value]);
+    assert.deepEqual(await next(), ["resync", undefined]);
+    const term = await election.campaign("a");
+    assert.deepEqual(await next(), ["elected", "a"]);
+    await election.proclaim(term, "b");
+    assert.deepEqual(await next(), ["proclaimed", "b"]);
+    assert.equal((await election.leader()).token, term.token);
+    await term.release();
+    assert.deepEqual(await next(), ["vacant", undefined]);
+    watching.abort();
+    await assert.rejects(next(), { name: "AbortError" });
+  });
+
+  it("the token is sent", async (t) => {
+    const server = await proxy(t);
+    const received = once(server, "request");
+    await new Client(server.url, { token: "secret" }).counter(unused()).get().catch(() => {});
+    assert.equal((await received)[0].headers.authorization, "Bearer secret");
+  });
+
+  it("bad input fails at once", async () => {
+    assert.throws(() => new Client("folkmoot://127.0.0.1:7400"), TypeError);
+    await assert.rejects(client.lock(unused(), { ttlMs: 10 }), { code: "usage" });
+    await assert.rejects(new Client(`${gateway}/v1`).map("m").get("k"), { code: "unknown_route" });
+    for (const value of [undefined, [NaN]]) await assert.rejects(client.map("m").set("k", value), TypeError);
+  });
+});
+
+it("the signal does not wait for the timer", async () => {
+  const lease = await client.lease({ ttlMs: 1000 });
+  const { signal } = lease;
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000);
+  assert(signal.aborted);
+  assert.throws(() => signal.throwIfAborted(), { code: "lease_lost" });
+});
