@@ -70,7 +70,8 @@ class Program:
         for step in hint.split("` or `")[0].split("` to wait, or `")[0].split("` and then `"):
             for line in step.split("` and `"):
                 is_block = line.endswith(":")
-                code += indent + (line if is_block else f"result = {line}") + "\n"
+                is_statement = is_block or line.startswith("del ")
+                code += indent + (line if is_statement else f"result = {line}") + "\n"
                 indent += " " * is_block
         await self.run_verbatim(f"{code}{indent}pass")
         return self.names.get("result")
@@ -99,6 +100,8 @@ async def test_every_hint_of_a_primitive_runs(program):
             await program.run(setup.split(";")[0] if ".lead()" in hint else setup)
             if "lock.release()" in hint:
                 await program.run("await lock.acquire()")
+            if "as_dict()" in hint:
+                await program.run("m.set(key, value)")
             await program.follow(hint)
 
 

@@ -112,7 +112,7 @@ THREADS = [
     ("c.lock('l').locked()", "`lock.describe().holder`"),
     ("c.lock('l').held", "`with lock as held:` and `held.held`"),
     ("n = c.counter('n'); n += 1", "`counter.add(1)`"),
-    ("c.map('m')['k']", "`m.get(key)`"),
+    ("c.map('m')['k']", "`m.as_dict()[key]`"),
     ("c.map('m').set('k', 1, ex=5)", "Map.set() takes no ex=: write ttl="),
     ("next(c.map('m').watch())", "enter it first, with `with ... as items:`"),
     ("async for change in c.map('m').watch(): pass", "`for item in items:`"),

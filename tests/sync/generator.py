@@ -84,7 +84,8 @@ BY_HAND = {
     "Map.modify": """
         compute = call_here(function)
         modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        return self._run(lambda: modify(key, compute, attempts, fence, timeout, keep_unknown))
+        options = attempts, fence, timeout, keep_unknown, ttl, expires_at
+        return self._run(lambda: modify(key, compute, *options))
     """,
     "Election.run": """
         lead = call_under(self._cluster, function, Term)
@@ -136,6 +137,23 @@ BY_HAND = {
     "Cluster.resource": """
         return ResourceHandle(self, lambda cluster: cluster.resource(machine, name, config))
     """,
+}
+AS_DICT = '''
+    def as_dict(self) -> MapDict[V]:
+        """Return a `MutableMapping` that reads and writes this map."""
+        return MapDict(self)
+'''
+"""Only the blocking `Map` has this, because the methods of a mapping cannot be awaited."""
+DICT_HINTS = {
+    "x[key]": "m.as_dict()[key]",
+    "x[key] =": "m.as_dict()[key] = value",
+    "del x[key]": "del m.as_dict()[key]",
+    "in": "key in m.as_dict()",
+    "for": "for key in m.as_dict():",
+    "len": "len(m.as_dict())",
+    "update": "m.as_dict().update(values)",
+    "setdefault": "m.as_dict().setdefault(key, value)",
+    "popitem": "m.as_dict().popitem()",
 }
 ENTERING = """
     def __enter__(self) -> Self:
@@ -265,8 +283,12 @@ class Writer:
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
         slips = _slips(name, node, is_entered="__aenter__" in dunders)
+        slips |= DICT_HINTS if name == "Map" else {}
         lines = [f"@instead({slips})\nclass {name}({base}):", _indented(_docstring(node, 4))]
         lines += [derived] if derived else []
+        if name == "Map":
+            self.imports["MapDict"] = "folkmoot.sync.map_dict"
+            lines.append(AS_DICT)
         left_out = LEFT_OUT if name == "Cluster" else {"configuration"}  # for who makes one
         written: set[str] = set()
         for owner, of_owner in family:

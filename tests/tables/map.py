@@ -1,12 +1,13 @@
 """The map's part in the tests that go through all primitives."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from random import Random
 from typing import Any
 
 import pytest
 
 import folkmoot
+from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
 from tests.tables import Operation, Table, Use
 
 KEYS = ["a", "b", "c"]
@@ -44,13 +45,35 @@ def operations(random: Random, number: int) -> list[Operation]:
     ]
 
 
-def table_of_kin(use: Use, more: Callable[[Random, int], list[Operation]], **changed: Any) -> Table:
+def adoptable(random: Random, number: int) -> list[Operation]:
+    """Return the commands that a subclass has only if it adopts them."""
+    key, value = random.choice(KEYS), random.choice([b"x", b"y"])
+    version = random.choice([-1, -1, 0, number])
+    return [
+        ("folkmoot_touch_if", [key, random.choice(TTLS), version, value]),
+        ("folkmoot_touch_if", [key, 9, version, None]),
+        ("folkmoot_delete_if", [key, version, value]),
+        ("folkmoot_delete_many", [random.choices(KEYS, k=random.randrange(3))]),
+    ]
+
+
+def table_of_kin(
+    use: Use,
+    more: Callable[[Random, int], list[Operation]],
+    adopts: Set[str] = frozenset(),
+    **changed: Any,
+) -> Table:
     """Make the table of a machine that is derived from the map's, and has `more` commands."""
+
+    def all_operations(random: Random, number: int) -> list[Operation]:
+        adopted = [one for one in adoptable(random, number) if one[0] in adopts] if adopts else []
+        return operations(random, number) + adopted + more(random, number)
+
     return Table(
-        operations=lambda random, number: operations(random, number) + more(random, number),
-        frees=FREES | changed.get("frees", set()),
+        operations=all_operations,
+        frees=FREES | (ADOPTABLE_FREES & adopts) | changed.get("frees", set()),
         filling=FILLING,
-        idle=IDLE + changed.get("idle", []),
+        idle=IDLE + [one for one in ADOPTABLE_IDLE if one[0] in adopts] + changed.get("idle", []),
         acts=ACTS | changed.get("acts", set()),
         use=use,
     )
@@ -69,6 +92,11 @@ async def use(cluster: Any, other: Any) -> None:
     await users.set_many({"a/1": 1, "a/2": 2, "b": 3})
     assert await other.map("m").delete_prefix("a/") == 2
     assert await users.items() == [("b", 3)]
+    assert await other.map("m").wait_for("b", equals=3) == 3
+    assert await users.touch("b", 600, if_value=3)
+    assert (await users.entries())["b"].ttl
+    assert await users.delete("b", if_value=4) is None
+    assert await users.delete_many(["b", "c"]) == 1
     assert await users.create("mine", 0, owned=True)
     with pytest.raises(folkmoot.ConditionFailed, match="is owned by session"):
         await other.map("m").set("mine", 1, owned=True)
@@ -82,4 +110,9 @@ IDLE: list[Operation] = [
     *(("set_many", [{}]), ("touch", ["x"]), ("delete", ["x"]), ("delete", ["1", 99999])),
     *(("pop", ["x"]), ("delete_prefix", ["x"]), ("check", ["1", 99999])),
 ]
-TABLE = Table(operations=operations, frees=FREES, filling=FILLING, idle=IDLE, acts=ACTS, use=use)
+ADOPTABLE_FREES = {"folkmoot_delete_if", "folkmoot_delete_many"}
+ADOPTABLE_IDLE: list[Operation] = [
+    *(("folkmoot_touch_if", ["1", 9, -1, b"x"]), ("folkmoot_touch_if", ["1", 9, 99999, None])),
+    *(("folkmoot_delete_if", ["1", -1, b"x"]), ("folkmoot_delete_many", [["x"]])),
+]
+TABLE = table_of_kin(use, nothing_more, MAP_PROXY_COMMANDS)

@@ -3,6 +3,7 @@
 from random import Random
 from typing import Any
 
+from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
 from tests.tables import Operation
 from tests.tables.map import table_of_kin
 
@@ -26,4 +27,4 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.keys(start="a", stop="e") == ["d"]
 
 
-TABLE = table_of_kin(use, more, frees={"pop_end"}, acts={"pop_end"})
+TABLE = table_of_kin(use, more, MAP_PROXY_COMMANDS, frees={"pop_end"}, acts={"pop_end"})

@@ -25,4 +25,4 @@ async def use(cluster: Any, other: Any) -> None:
     assert not await mine.delete()
 
 
-TABLE = table_of_kin(use, nothing_more)
+TABLE = table_of_kin(use, nothing_more, {"folkmoot_delete_if"})

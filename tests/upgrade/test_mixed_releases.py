@@ -189,3 +189,33 @@ async def test_client_records_codecs_once_its_server_is_upgraded(old_environment
             assert await cluster.map("old").get("k") == 5
             await cluster.map("new", codec="json").set("k", 4)
             assert await cluster.codec_of("new") == "json"
+
+
+@pytest.mark.parametrize("release", ["581bcc88"], indirect=True)
+async def test_newer_map_calls_work_or_advise_an_upgrade(old_environment):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old_environment):
+            servers.start()
+        await servers.wait_ready(60)
+        async with folkmoot.open(servers.url) as cluster:
+            m, pages = cluster.map("m"), {str(number): "x" * 30_000 for number in range(10)}
+            await m.set_many(pages)
+            assert await m.get_many(pages) == pages
+            assert await m.modify("k", lambda _: 1, ttl=60) == await m.wait_for("k", equals=1)
+
+            async def in_transaction():
+                async with cluster.transaction() as t:
+                    t.do(m.set, "other", 1)
+                    t.do(m.delete_many, ["k"])
+
+            for call in (
+                *(m.entries, m.entry_page, in_transaction),
+                lambda: m.delete("k", if_value=1),
+                lambda: m.touch("k", if_value=1),
+                lambda: m.delete_many(["k"]),
+                lambda: cluster.counter_map("c").add("k", ttl=60),
+            ):
+                with pytest.raises(folkmoot.BadCommand, match="upgrade all servers"):
+                    await call()
+            assert await m.size() == 11
+            assert (await m.entry("k")).ttl

@@ -24,6 +24,18 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
             "extend(add=True) needs a newer release: upgrade all servers, or omit add= to replace "
             "the TTL"
         ),
+        r"(?s).* has no command 'folkmoot_add_expiring'.*": (
+            "add() with an expiry needs a newer release: upgrade all servers"
+        ),
+        r"(?s).* has no command 'folkmoot_delete_if'.*": (
+            "delete(if_value=) needs a newer release: upgrade all servers, or use if_version="
+        ),
+        r"(?s).* has no command 'folkmoot_delete_many'.*": (
+            "delete_many() needs a newer release: upgrade all servers, or call delete() per key"
+        ),
+        r"(?s).* has no command 'folkmoot_touch_if'.*": (
+            "a conditional touch() needs a newer release: upgrade all servers, or use replace()"
+        ),
     },
     errors.BarrierBroken: {
         r"the barrier was aborted: `reset` mends it": "aborted; call reset() to use it again",

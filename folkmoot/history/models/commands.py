@@ -15,12 +15,13 @@ _KEYS = _WATCH | {
     *("set", "get_and_set", "create", "replace", "set_many", "touch", "check"),
     *("delete", "pop", "delete_prefix", "clear"),
 }
+_MAP = _KEYS | {"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"}
 _GROUP = _KEYS | {"join", "leave", "send"}
 
 COMMANDS = {
     "barrier": _WATCH | {"wait", "withdraw", "abort", "reset"},
     "counter": _NUMBER,
-    "counter_map": _KEYS | {"add"},
+    "counter_map": _MAP | {"add", "folkmoot_add_expiring"},
     "double_barrier": _WATCH | {"enter", "leave", "withdraw", "abandon"},
     "election": _GRANT | {"campaign", "proclaim", "resign", "evict", "promote", "transfer"},
     "group": _GROUP,
@@ -28,7 +29,7 @@ COMMANDS = {
     "latch": _WATCH | {"count_down", "wait", "withdraw", "reset"},
     "list": _WATCH | {"insert", "set", "pop", "remove", "clear"},
     "lock": _GRANT | {"acquire", "break_lock", "folkmoot_configure"},
-    "map": _KEYS,
+    "map": _MAP,
     "multi_map": _KEYS,
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
@@ -40,13 +41,13 @@ COMMANDS = {
     "schedule": _GRANT | {"fire", "begin", "forget"},
     "semaphore": _GRANT | {"acquire", "drain", "keep", "evict", "resize", "folkmoot_configure"},
     "set": _KEYS,
-    "sorted_map": _KEYS | {"pop_end"},
+    "sorted_map": _MAP | {"pop_end"},
     "topic": {
         *("publish", "consume", "resume", "acknowledge", "withdraw", "delete_cursor"),
         *("folkmoot_configure", *_WATCH),
     },
     "tree": _KEYS | {"grow", "cut", "cut_leaf"},
-    "value": _KEYS,
+    "value": _KEYS | {"folkmoot_delete_if"},
 }
 
 

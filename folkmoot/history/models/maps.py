@@ -21,6 +21,7 @@ from folkmoot.transport.codec import pack
 ANY_VERSION = KEEP_TTL = -1
 DELETED_AT_ONCE = 1000
 """`delete_prefix` stops after so many keys."""
+_CONDITIONAL = ("folkmoot_touch_if", "folkmoot_delete_if")
 _TOP = "\U0010ffff" * 4
 """Sorts behind the keys."""
 
@@ -82,18 +83,19 @@ def _may_remove(entry: Entry | None) -> Iterator[Entry | None]:
     yield from (entry, None)
 
 
-def _touch(entry: Entry | None, ttl: int) -> Iterator[Entry]:
-    if entry is not None:
-        yield entry._replace(expires=ttl != 0)
+def _touch(entry: Entry | None, seen: Entry, ttl: int) -> Iterator[Entry]:
+    for found in _see(entry, seen):
+        if found is not None:
+            yield found._replace(expires=ttl != 0)
 
 
-def _add(entry: Entry | None, amount: int, total: Any, version: Any) -> Iterator[Entry]:
+def _add(entry: Entry | None, amount: int, total: Any, version: Any, ttl: int) -> Iterator[Entry]:
     for old in (entry, *_see(entry, None)):
         before = 0 if old is None else _number(old.value)
         after = total if before is UNKNOWN else before + amount
         if fits(after, total) and (after is UNKNOWN or abs(after) <= 1 << 63):
             value = UNKNOWN if after is UNKNOWN else pack(after)
-            yield from _write(old, UNKNOWN, value, version, KEEP_TTL)
+            yield from _write(old, UNKNOWN, value, version, ttl if old is None else KEEP_TTL)
 
 
 def _number(value: Any) -> Any:
@@ -124,6 +126,7 @@ def by_key(resource: Resource) -> Iterator[Part]:
         else:
             keys.write(call)
             keys.removal(call)
+            keys.conditional(call)
     starts = [None if resource.is_new else Entry(expires=True, is_owned=True)]
     for key, own in keys.operations.items():
         yield Part(
@@ -161,12 +164,12 @@ class _Keys:
             case "replace":
                 add(key, _write, _with_value(call.arg(3)) or PRESENT, value, output, call.arg(2, 0))
             case "touch":
-                add(key, _touch, call.arg(1, 0))
+                add(key, _touch, PRESENT, call.arg(1, 0))
             case "set_many":
                 for key, value in call.args[0].items():
                     add(key, _write, UNKNOWN, value, output, call.arg(1, 0))
-            case "add":
-                add(key, _add, value, field(output, 0), field(output, 1))
+            case "add" | "folkmoot_add_expiring":
+                add(key, _add, value, field(output, 0), field(output, 1), call.arg(2, 0))
             case "join":
                 name = _member(call, call.arg(2, 0))
                 add(name, _write, UNKNOWN, value, field(output, 1), 0, True)
@@ -187,6 +190,11 @@ class _Keys:
                 self._add_range(call, f"{key}/", f"{key}/{_TOP}", _remove, UNKNOWN)
             case "pop":
                 self._add(call, key, _remove, _with_value(field(output, 1)))
+            case "folkmoot_delete_many":
+                keys = dict.fromkeys(call.args[0])
+                seen = {len(keys): PRESENT, 0: None}.get(field(output, 1), UNKNOWN)
+                for key in keys:
+                    self._add(call, key, _remove, seen)
             case "leave" if output:
                 self._add(call, _member(call, call.arg(1, 0)), _remove, PRESENT)
             case "delete_prefix" if field(output, 1) == DELETED_AT_ONCE:
@@ -199,8 +207,23 @@ class _Keys:
             case name if name in ("clear", "pop_end", DELETED):
                 self._add_range(call, "", _TOP, _remove, UNKNOWN)
 
+    def conditional(self, call: Call) -> None:
+        if call.name not in _CONDITIONAL:
+            return
+        key, *ttl, version, value = call.args
+        if call.output is None and value is None:
+            self._add(call, key, _see, None)
+        elif call.output is None:
+            self._add(call, key, _differs, value)
+        else:
+            seen = Entry(
+                UNKNOWN if value is None else value, UNKNOWN if version == ANY_VERSION else version
+            )
+            self._add(call, key, _touch if ttl else _remove, seen, *ttl)
+
     def refusal(self, call: Call) -> None:
-        if call.error == "condition_failed" and call.name in ("set", "delete", "check"):
+        checks_version = call.name in ("set", "delete", "check", *_CONDITIONAL)
+        if call.error == "condition_failed" and checks_version:
             self._add(call, call.args[0], _see, _with_version(call.output))
 
     def read(self, call: Call) -> None:
@@ -215,7 +238,7 @@ class _Keys:
             case "get_many":
                 for key, value in zip(call.args[0], output, strict=True):
                     self._add(call, key, _see, _with_value(value))
-            case "page":
+            case "page" | "folkmoot_entry_page":
                 self._page(call)
             case "nearest":
                 _, ascends, is_inclusive = call.args
@@ -246,7 +269,10 @@ class _Keys:
     def _page(self, call: Call) -> None:
         (prefix, start, stop, *_), (keys, values, has_more) = call.args, call.output
         for at, key in enumerate(keys):
-            self._add(call, key, _see, Entry(values[at]) if values else PRESENT)
+            if call.name == "page":
+                self._add(call, key, _see, Entry(values[at]) if values else PRESENT)
+            else:
+                self._add(call, key, _see, Entry(*values[at][:2]))
         high = prefix + _TOP if stop is None else min(prefix + _TOP, stop)
         if has_more:
             high = max(keys, default="")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from folkmoot.core.errors import BadCommand
 
@@ -12,6 +14,20 @@ _WALL_TTL = re.compile(r"ttl\b.* is -\d+: it must lie between (-1|0) and \d+$")
 def lacks_query(error: BadCommand) -> bool:
     """Return whether the server does not know the query."""
     return " has no query " in str(error)
+
+
+@contextmanager
+def needing_entry_pages(where: object) -> Iterator[None]:
+    """Raise a clearer error if the server cannot list versions."""
+    try:
+        yield
+    except BadCommand as error:
+        if not lacks_query(error):
+            raise
+        raise BadCommand(
+            f"{where!r}: a listing with versions needs a newer release: upgrade all servers, or "
+            "read the keys one by one"
+        ) from error
 
 
 def explain_expires_at(error: BadCommand) -> None:

@@ -13,7 +13,7 @@ from folkmoot.core.types import Duration
 from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.maps._mapped import Mapped
-from folkmoot.primitives.maps.map import MODIFY_ATTEMPTS, Deletion
+from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
 from folkmoot.primitives.maps.map_types import Entry
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES, ValueView
@@ -146,6 +146,8 @@ class Value(Mapped[V], Watchable, Generic[V]):
         self,
         function: Callable[[V | None], V | Deletion],
         *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
@@ -155,6 +157,8 @@ class Value(Mapped[V], Watchable, Generic[V]):
 
         Args:
             function: Takes the current value or `None`, and returns the new value or `DELETE`.
+            ttl: Seconds from this write until the value expires. `None` keeps the current expiry.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
@@ -167,22 +171,50 @@ class Value(Mapped[V], Watchable, Generic[V]):
             ConditionFailed: Every attempt conflicted with another writer.
         """
         return await self._map.modify(
-            "", function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
+            "",
+            function,
+            ttl=ttl,
+            expires_at=expires_at,
+            attempts=attempts,
+            fence=fence,
+            timeout=timeout,
+            keep_unknown=keep_unknown,
         )
 
     async def delete(
-        self, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+        self,
+        *,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
+        **options: Unpack[WriteOptions],
     ) -> bool:
         """Delete the value.
 
         Args:
             if_version: Raise `ConditionFailed` unless the value has this version.
+            if_value: Delete it only if it currently equals this.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether it was set.
+            Whether it was deleted.
         """
-        return await self._map.delete("", if_version=if_version, **options) is not None
+        revision = await self._map.delete("", if_version=if_version, if_value=if_value, **options)
+        return revision is not None
+
+    async def wait_for(self, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None) -> V:
+        """Wait until the value is set, or equals a given one. See `Map.wait_for()`.
+
+        Args:
+            equals: The value to wait for. By default, any value will do.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+        """
+        return await self._map.wait_for("", equals=equals, timeout=timeout)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return the `MapDescription` of the underlying map.

@@ -14,3 +14,4 @@ class ValueMachine(MapMachine):
     type_name = "value"
     can_be_tried = True
     is_proven = True
+    folkmoot_adopts = frozenset({"folkmoot_delete_if"})

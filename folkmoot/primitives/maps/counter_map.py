@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Unpack
 
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.types import integer
-from folkmoot.primitives.base.options import WriteOptions
+from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.options import Timestamp, WriteOptions, time_to_live
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
 from folkmoot.primitives.maps.map import Map
 
@@ -33,18 +33,34 @@ class CounterMap(Map[int]):
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, int)
 
-    async def add(self, key: str, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add to a counter atomically, keeping its TTL. Watchers receive `Changed`.
+    async def add(
+        self,
+        key: str,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Add to a counter atomically. An existing counter keeps its TTL.
+
+        Watchers receive `Changed`.
 
         Args:
             key: The counter's key. A missing counter starts at 0.
             n: The amount to add, which can be negative.
+            ttl: Seconds until the counter expires, if this call creates it. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The new value.
         """
         args = self._key(key), integer(n, "n")
-        value, revision = await self._write(CounterMapMachine.add, *args, **options)
+        if ttl_ms := time_to_live(ttl, expires_at):
+            call = self._write(CounterMapMachine.folkmoot_add_expiring, *args, ttl_ms, **options)
+        else:
+            call = self._write(CounterMapMachine.add, *args, **options)
+        value, revision = await call
         self._revision = max(self._revision, revision)
         return value

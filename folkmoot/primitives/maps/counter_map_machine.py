@@ -3,6 +3,7 @@
 Pure: no I/O, no clock, no randomness. `counter_map.py` is the other half.
 
     commands   those of a map; add(key, n) -> [value, revision]
+               folkmoot_add_expiring(key, n, ttl) -> the same
 
 A sum depends on what was there before, which is not in its entry. So the entry is kept as one that
 sets the sum.
@@ -13,9 +14,10 @@ from __future__ import annotations
 from contextlib import suppress
 
 from folkmoot.core.errors import BadCommand, OutOfBounds, RemoteProtocolError
-from folkmoot.core.state.machine import Context, command
+from folkmoot.core.state.machine import Context, command, needs_level
 from folkmoot.core.state.signature import Key
-from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.maps._expiry import TimeToLive, level_for_ttl
+from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS, MapMachine
 from folkmoot.transport.codec import pack, unpack
 
 INT_MAX = (1 << 63) - 1
@@ -26,8 +28,9 @@ class CounterMapMachine(MapMachine):
 
     type_name = "counter_map"
     can_be_tried = True
-    of_one_key = MapMachine.of_one_key | {"add"}
+    of_one_key = MapMachine.of_one_key | {"add", "folkmoot_add_expiring"}
     is_proven = True
+    folkmoot_adopts = MAP_PROXY_COMMANDS
 
     @command
     def add(self, context: Context, key: Key, n: int) -> tuple[int, int]:
@@ -35,9 +38,7 @@ class CounterMapMachine(MapMachine):
         is_expired = self._uses_wall and self._is_expired(context, key)
         before = None if is_expired else self._values.get(key)
         value = n + (0 if before is None else _integer(key, before))
-        if not -INT_MAX - 1 <= value <= INT_MAX:
-            raise OutOfBounds(f"{key!r} would be {value}, which has more than 64 bits")
-        data = pack(value)
+        data = _packed(key, value)
         context.accept()
         if is_expired:
             self._remove(context, key, "expired")
@@ -45,6 +46,25 @@ class CounterMapMachine(MapMachine):
         context.restate("set", key, data, 0, -1, self._owners.get(key, 0))
         self._put(context, key, data, before)
         return value, context.index
+
+    @command
+    @needs_level(level_for_ttl(2))
+    def folkmoot_add_expiring(
+        self, context: Context, key: Key, n: int, ttl: TimeToLive
+    ) -> tuple[int, int]:
+        """Like `add`, and give the key this expiry if it is new."""
+        if self.contains(context, key):
+            return self.add(context, key, n)
+        data = _packed(key, n)
+        revision = self.set(context, key, data, ttl)
+        context.restate("set", key, data, ttl)
+        return n, revision
+
+
+def _packed(key: str, value: int) -> bytes:
+    if not -INT_MAX - 1 <= value <= INT_MAX:
+        raise OutOfBounds(f"{key!r} would be {value}, which has more than 64 bits")
+    return pack(value)
 
 
 INTEGER_BYTES = 9

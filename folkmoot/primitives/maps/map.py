@@ -11,7 +11,7 @@ TIMES TO LIVE count in log time, which stands still while there is no leader: a 
 early, and may live longer than said. Expiry is an entry like any other, and watches tell it.
 `expires_at=` uses the wall time that the leader writes to the log, so downtime counts.
 
-CONDITIONS. `create` and `replace` are tries: they answer None where the map is not as they need it.
+CONDITIONS. `create`, `replace` and `if_value=` return None if the map is not as they need it.
 `if_version=` is a guard: where the version is another one (0: absent), ConditionFailed is raised,
 with the version that there is as its `data`.
 
@@ -38,13 +38,14 @@ from folkmoot.core.errors import (
     BadCommand,
     ConditionFailed,
     FolkmootError,
+    LimitExceeded,
     TooLarge,
     UsageError,
     partly_done,
 )
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.lease import Lease, acting_for
-from folkmoot.primitives.base.old_servers import explain_expires_at
+from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
 from folkmoot.primitives.base.options import (
     Fence,
     ReadOptions,
@@ -53,8 +54,10 @@ from folkmoot.primitives.base.options import (
     time_to_live,
 )
 from folkmoot.primitives.base.proxy import Args, Proxy
+from folkmoot.primitives.maps._bulk_reads import EntryListing, KeyListing, Row
+from folkmoot.primitives.maps._key_wait import wait_for_key
 from folkmoot.primitives.maps._modify_turns import back_off, turn
-from folkmoot.primitives.maps.map_listing import Found, MapListing
+from folkmoot.primitives.maps.map_listing import Found, MapListing, next_start
 from folkmoot.primitives.maps.map_machine import (
     ANY,
     CLEAR_KEYS_MAX,
@@ -79,7 +82,7 @@ from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
 from folkmoot.primitives.values.comparisons import expected_bytes
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Source, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -310,23 +313,12 @@ class Map(Proxy, Watchable, Generic[V]):
         data, ttl_ms = self._values.encode(key, value), time_to_live(ttl, expires_at)
         if if_value is _UNSET:
             return await self._try(MapMachine.replace, key, data, ttl_ms, None, **options)
+        new = Encoded(self._values, data)
 
-        async def read(timeout: float | None) -> list[bytes]:
-            stored, _ = await self._read(MapMachine.get, key, timeout=timeout)
-            return [] if stored is None else [stored]
+        def attempt(expected: bytes, options: WriteOptions) -> Awaitable[int | None]:
+            return self._try(MapMachine.replace, key, new.current(), ttl_ms, expected, **options)
 
-        wanted = expected_bytes(self._values, self._values.encode(key, if_value), read)
-        new, expected = Encoded(self._values, data), Encoded(self._values, wanted)
-        left = Deadline(options.get("timeout"))
-        revision = await self._try(MapMachine.replace, key, data, ttl_ms, wanted, **options)
-        while revision is None and self._values.has_other_forms(expected.current()):
-            stored = await read(left.seconds())
-            wanted = expected.current()
-            if not stored or self._values.essence(stored[0]) != self._values.essence(wanted):
-                break
-            options["timeout"], data = left.seconds(), new.current()
-            revision = await self._try(MapMachine.replace, key, data, ttl_ms, stored[0], **options)
-        return revision
+        return await self._if_equal(key, if_value, attempt, options)
 
     async def set_many(
         self,
@@ -393,23 +385,58 @@ class Map(Proxy, Watchable, Generic[V]):
         return default if data is None else self._values.decode(key, data)
 
     async def delete(
-        self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
+        **options: Unpack[WriteOptions],
     ) -> int | None:
         """Delete a key. Watchers receive `Deleted`.
 
         Args:
             key: The key.
             if_version: The version that the key must have. 0 requires the key to be absent.
+            if_value: The value that the key must currently have.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The revision of the change, or `None` if the key was absent.
+            The revision of the change, or `None` if the key was absent or has another value.
 
         Raises:
             ConditionFailed: `if_version` does not match.
         """
         wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
-        return await self._try(MapMachine.delete, self._key(key), wanted, **options)
+        key = self._key(key)
+        if if_value is _UNSET:
+            return await self._try(MapMachine.delete, key, wanted, **options)
+
+        def attempt(expected: bytes, options: WriteOptions) -> Awaitable[int | None]:
+            return self._try(MapMachine.folkmoot_delete_if, key, wanted, expected, **options)
+
+        return await self._if_equal(key, if_value, attempt, options)
+
+    async def delete_many(self, keys: Iterable[str], **options: Unpack[WriteOptions]) -> int:
+        """Delete several keys atomically, skipping those that are absent.
+
+        Watchers receive `Deleted` for each, or a `Resync` for more than 1,000.
+
+        Args:
+            keys: The keys to delete.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of keys deleted.
+
+        Raises:
+            TooLarge: The keys do not fit in one request.
+        """
+        if isinstance(keys, str):
+            raise UsageError(f"delete_many({keys!r}): give a list of keys, or use delete()")
+        wanted = [*map(self._key, keys)]
+        revision, count = await self._write(MapMachine.folkmoot_delete_many, wanted, **options)
+        self._revision = max(self._revision, revision)
+        return count
 
     async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
         """Delete all keys with a prefix. Watchers receive `Deleted` for each.
@@ -459,6 +486,8 @@ class Map(Proxy, Watchable, Generic[V]):
         ttl: Duration | None = None,
         *,
         expires_at: Timestamp | None = None,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.
@@ -467,14 +496,27 @@ class Map(Proxy, Watchable, Generic[V]):
             key: The key.
             ttl: Seconds until the key expires. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            if_version: The version that the key must have.
+            if_value: The value that the key must currently have.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The revision of the change, or `None` if the key is absent.
+            The revision of the change, or `None` if the key is absent or has another value.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
-        return await self._try(
-            MapMachine.touch, self._key(key), time_to_live(ttl, expires_at), **options
-        )
+        key, ttl_ms = self._key(key), time_to_live(ttl, expires_at)
+        if if_version is None and if_value is _UNSET:
+            return await self._try(MapMachine.touch, key, ttl_ms, **options)
+        wanted = ANY if if_version is None else integer(if_version, "if_version", 0)
+
+        def attempt(expected: bytes | None, options: WriteOptions) -> Awaitable[int | None]:
+            return self._try(MapMachine.folkmoot_touch_if, key, ttl_ms, wanted, expected, **options)
+
+        if if_value is _UNSET:
+            return await attempt(None, options)
+        return await self._if_equal(key, if_value, attempt, options)
 
     async def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
         """Require a key's version without changing it, as a condition of a transaction.
@@ -495,6 +537,8 @@ class Map(Proxy, Watchable, Generic[V]):
         key: str,
         function: Callable[[V | None], V | Deletion],
         *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
@@ -502,14 +546,16 @@ class Map(Proxy, Watchable, Generic[V]):
     ) -> V | None:
         """Update a key with a function, retrying if another client writes it first.
 
-        Calls from one client for the same key run one at a time. The TTL is preserved. The whole
-        value is rewritten, so stored fields that your class lacks are lost unless you pass
-        `keep_unknown=True`. If the function raises, nothing is written.
+        Calls from one client for the same key run one at a time. The whole value is rewritten, so
+        stored fields that your class lacks are lost unless you pass `keep_unknown=True`. If the
+        function raises, nothing is written.
 
         Args:
             key: The key.
             function: Takes the current value or `None`, and returns the new value or `DELETE`. It
                 can be called more than once.
+            ttl: Seconds from this write until the key expires. `None` keeps the current expiry.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
@@ -527,7 +573,9 @@ class Map(Proxy, Watchable, Generic[V]):
         async def compute(value: V | None) -> V | Deletion:
             return function(value)
 
-        return await self._modify(key, compute, attempts, fence, timeout, keep_unknown)
+        return await self._modify(
+            key, compute, attempts, fence, timeout, keep_unknown, ttl, expires_at
+        )
 
     async def _modify(
         self,
@@ -537,11 +585,13 @@ class Map(Proxy, Watchable, Generic[V]):
         fence: Fence | None,
         timeout: Duration | None,
         keep_unknown: bool,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
     ) -> V | None:
         """Do what `modify` says, where the function cannot be called here: it is a thread's."""
         left = Deadline(timeout)
         attempts = integer(attempts, "attempts", 1)
-        key = self._key(key)
+        key, ttl_ms = self._key(key), time_to_live(ttl, expires_at) or KEEP
         async with turn(self._resource, key, left):
             for failures in range(1, attempts + 1):
                 begun = anyio.current_time()
@@ -564,7 +614,7 @@ class Map(Proxy, Watchable, Generic[V]):
                     data = self._values.encode(key, value)
                     if keep_unknown and stored is not None:
                         data = self._values.keep_unknown(key, stored, data)
-                    await self._change(MapMachine.set, key, data, KEEP, version, **rest)
+                    await self._change(MapMachine.set, key, data, ttl_ms, version, **rest)
                 except ConditionFailed:
                     await back_off(self._resource, failures, begun, left)
                 else:
@@ -605,10 +655,7 @@ class Map(Proxy, Watchable, Generic[V]):
             DecodeError: The stored value cannot be decoded.
         """
         found, _ = await self._read(MapMachine.entry, self._key(key), **options)
-        if found is None:
-            return None
-        data, version, ttl = found
-        return Entry(self._values.decode(key, data), version, None if ttl is None else ttl / 1000)
+        return None if found is None else _entry(self._values.decode(key, found[0]), found)
 
     async def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Read several keys as of a single revision.
@@ -621,17 +668,54 @@ class Map(Proxy, Watchable, Generic[V]):
             The values of the keys that exist, in the order requested.
 
         Raises:
-            LimitExceeded: The values exceed 256 KiB in total.
+            Overloaded: The values span many pages, and the map changes too quickly to read them.
         """
         if isinstance(keys, str):
             raise UsageError(f"get_many({keys!r}): give a list of keys, or use get()")
-        wanted = list(keys)
-        found, _ = await self._read(MapMachine.get_many, [*map(self._key, wanted)], **options)
+        wanted, left = list(keys), Deadline(options.get("timeout"))
+        plain = [*map(self._key, wanted)]
+        try:
+            found, _ = await self._read(MapMachine.get_many, plain, **options)
+        except LimitExceeded:
+            stored, _ = await self._read_pages(KeyListing(self._resource, plain), left)
+            found = [*map(stored.get, plain)]
         return {
             key: self._values.decode_among(key, data)
             for key, data in zip(wanted, found, strict=True)
             if data is not None
         }
+
+    async def wait_for(
+        self, key: str, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None
+    ) -> V:
+        """Wait until a key exists, or has a given value.
+
+        Even a brief match counts, unless it falls in a gap for which a watch would get a `Resync`.
+
+        Args:
+            key: The key.
+            equals: The value to wait for. By default, any value will do.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            DecodeError: The stored value cannot be decoded.
+            ResourceDeleted: The map was deleted.
+        """
+        key, values = self._key(key), self._values
+        expected = None if equals is _UNSET else Encoded(values, values.encode(key, equals))
+
+        async def accepts(data: bytes) -> bool:
+            return expected is None or values.essence(data) == values.essence(expected.current())
+
+        where = f"{self!r}, key {key!r}" if key else repr(self)
+        outcome = "was not set" if expected is None else "did not get the expected value"
+        message = f"{where} {outcome} within timeout={timeout!r}"
+        data = await wait_for_key(self._resource, key, accepts, timeout, message)
+        return values.decode(key, data)
 
     async def contains(self, key: str, **options: Unpack[ReadOptions]) -> bool:
         """Return whether a key exists.
@@ -763,6 +847,55 @@ class Map(Proxy, Watchable, Generic[V]):
         values = {key: self._values.decode_among(key, data) for key, data in found.items()}
         return MapSnapshot(values, revision)
 
+    async def entries(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> dict[str, Entry[V]]:
+        """Return each key's value, version and TTL, in key order.
+
+        The values and versions are those of a single revision. The TTLs are read along the way.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        where, left = Range(prefix, start, stop), Deadline(options.get("timeout"))
+        page = await self._entry_page(where, limit, **options)
+        if page.next is None or len(page.items) == limit:
+            return page.items
+        with needing_entry_pages(self):
+            rows = await self._read_pages(EntryListing(self._resource, where, limit), left)
+        return self._entries(rows.items())
+
+    async def entry_page(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> MapPage[Entry[V]]:
+        """Like `page()`, with each key's value, version and TTL.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys, such as the previous page's `next`.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return await self._entry_page(Range(prefix, start), limit, **options)
+
     async def page(
         self,
         *,
@@ -786,7 +919,7 @@ class Map(Proxy, Watchable, Generic[V]):
         )
         stored = zip(keys, values or (), strict=True)
         items = {key: self._values.decode_among(key, data) for key, data in stored}
-        return MapPage(items, revision, keys[-1] + "\0" if more else None)
+        return MapPage(items, revision, next_start(keys, more))
 
     # Watches
 
@@ -865,6 +998,31 @@ class Map(Proxy, Watchable, Generic[V]):
         self._revision = max(self._revision, revision)
         return revision
 
+    async def _if_equal(
+        self,
+        key: str,
+        value: V,
+        attempt: Callable[[bytes, WriteOptions], Awaitable[int | None]],
+        options: WriteOptions,
+    ) -> int | None:
+        """Try a write that compares bytes, and retry if an equal value is encoded differently."""
+
+        async def read(timeout: float | None) -> list[bytes]:
+            stored, _ = await self._read(MapMachine.get, key, timeout=timeout)
+            return [] if stored is None else [stored]
+
+        values = self._values
+        wanted = expected_bytes(values, values.encode(key, value), read)
+        expected, left = Encoded(values, wanted), Deadline(options.get("timeout"))
+        revision = await attempt(wanted, options)
+        while revision is None and values.has_other_forms(expected.current()):
+            stored = await read(left.seconds())
+            if not stored or values.essence(stored[0]) != values.essence(expected.current()):
+                break
+            options["timeout"] = left.seconds()
+            revision = await attempt(stored[0], options)
+        return revision
+
     async def _list(
         self, where: Range, limit: int | None, with_values: bool, **options: Unpack[ReadOptions]
     ) -> Found:
@@ -877,9 +1035,26 @@ class Map(Proxy, Watchable, Generic[V]):
         if not more or len(keys) == limit:
             return dict(zip(keys, values or repeat(b""), strict=False)), revision
         listing = MapListing(self._resource, where, with_values=with_values, limit=limit)
+        return await self._read_pages(listing, left)
+
+    async def _read_pages(self, listing: Source[D], left: Deadline) -> D:
         with left.limit(f"{self!r} was not listed within the timeout", self._client):
             async with Watch(self._resource, listing, initial=True) as reading:
                 return await anext(reading)
+
+    async def _entry_page(
+        self, where: Range, limit: int | None, **options: Unpack[ReadOptions]
+    ) -> MapPage[Entry[V]]:
+        count = PAGE_KEYS_MAX if limit is None else integer(limit, "limit", 1)
+        args = where.prefix, where.start, where.stop, count
+        with needing_entry_pages(self):
+            page, revision = await self._read(MapMachine.folkmoot_entry_page, *args, **options)
+        keys, rows, more = page
+        entries = self._entries(zip(keys, rows, strict=True))
+        return MapPage(entries, revision, next_start(keys, more))
+
+    def _entries(self, rows: Iterable[tuple[str, Row]]) -> dict[str, Entry[V]]:
+        return {key: _entry(self._values.decode_among(key, row[0]), row) for key, row in rows}
 
     def _key(self, key: str) -> str:
         bytes_max = self._client.limits.key_bytes_max
@@ -887,6 +1062,11 @@ class Map(Proxy, Watchable, Generic[V]):
             key = plain_key(key)
             check_key(key, bytes_max, f"{self!r}")
         return key
+
+
+def _entry(value: V, row: Row) -> Entry[V]:
+    _, version, ttl_ms = row
+    return Entry(value, version, None if ttl_ms is None else ttl_ms / 1000)
 
 
 def _is_mutable(value: object) -> bool:

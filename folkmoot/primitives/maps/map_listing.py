@@ -17,9 +17,9 @@ So after the last page it is the whole range, at the index of that page.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from itertools import repeat
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn, TypeVar, TypeVarTuple
 
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, MapMachine
@@ -29,6 +29,10 @@ from folkmoot.primitives.watching.watch import WatchBacklog, WatchEvent
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.core.client.resource import Operation
+
+T = TypeVar("T")
+Args = TypeVarTuple("Args")
 
 EVENTS: Mapping[str, bool] = {
     **dict.fromkeys(("set", "removed", "expired", "left"), True),
@@ -37,12 +41,20 @@ EVENTS: Mapping[str, bool] = {
 """A map's events, and whether the payload of each begins with a key."""
 
 
-class MapListing:
-    """A range of a map, to be read once: with or without values, not beyond `limit` keys."""
+class Listing:
+    """Base class of the watch sources that read a map once. Subclasses implement `present`."""
 
     events: Mapping[str, bool] = EVENTS
     filter = EVERYTHING
     """Wider than the range: this one is taken while the leader has no room for others."""
+
+    def change(self, event: WatchEvent) -> NoReturn:
+        """Never called: a listing is over once the state has been read."""
+        raise NotImplementedError(f"a listing was asked what {event} means")
+
+
+class MapListing(Listing):
+    """A range of a map, to be read once: with or without values, not beyond `limit` keys."""
 
     def __init__(
         self, resource: ResourceHandle, where: Range, *, with_values: bool, limit: int | None
@@ -51,10 +63,6 @@ class MapListing:
         self._where = where
         self._with_values = with_values
         self._limit = limit
-
-    def change(self, event: WatchEvent) -> Found:
-        """Never called: a listing is over once the state has been read."""
-        raise NotImplementedError(f"a listing was asked what {event} means")
 
     async def present(self, since: int, backlog: WatchBacklog) -> Found:
         """Read the range at one index >= `since`."""
@@ -65,6 +73,8 @@ class MapListing:
 
 Found = tuple[dict[str, bytes], int]
 """Keys in order with their values (b"" where they were not asked for), and the index of that."""
+Page = tuple[Iterable[tuple[str, T]], str | None, int]
+"""The items of a page, the start of the next page if there is one, and the index of the read."""
 
 
 async def read_range(
@@ -76,36 +86,63 @@ async def read_range(
     limit: int | None = None,
     on_page: Callable[[list[str], list[bytes]], None] | None = None,
 ) -> Found:
-    """Read a range at one index >= `since`, as the module's docstring explains."""
-    found, boundary = backlog.progress or (dict[str, bytes](), where.start)
-    more = True
-    while more and (limit is None or len(found) < limit):
-        # Behind `since`, which this session has seen, any server will do, and none needs a round.
-        (keys, values, more), since = await resource.query(
-            MapMachine.page,
-            *(where.prefix, boundary, where.stop, limit or PAGE_KEYS_MAX, with_values),
-            consistency=Consistency.SEQUENTIAL,
-            at_least=since,
+    """Read a range at one index >= `since`."""
+
+    async def read_page(start: str, since: int) -> Page[bytes]:
+        args = where.prefix, max(start, where.start), where.stop, limit or PAGE_KEYS_MAX
+        (keys, values, more), index = await read_after(
+            resource, since, MapMachine.page, *args, with_values
         )
         if on_page is not None:
             on_page(keys, values or [])
-        _fold(found, where, boundary, backlog.take_until(since))
-        found.update(zip(keys, values or repeat(b""), strict=False))
-        if more:
-            boundary = keys[-1] + "\0"
-            backlog.progress = found, boundary
-    return dict(sorted(found.items())[:limit]), since
+        return zip(keys, values or repeat(b""), strict=False), next_start(keys, more), index
+
+    return await read_pages(read_page, new_value, where, since, backlog, limit)
 
 
-def _fold(found: dict[str, bytes], where: Range, boundary: str, events: list[WatchEvent]) -> None:
-    """Bring what was read, which is all below `boundary`, forward over these events."""
-    for event in events:
-        if event.kind == "cleared":
-            found.clear()
-            continue
-        key = event.payload[0]
-        if key < boundary and key in where:
-            if event.kind == "set":
-                found[key] = event.payload[1]
-            else:
-                found.pop(key, None)
+async def read_pages(
+    read_page: Callable[[str, int], Awaitable[Page[T]]],
+    item_of: Callable[[WatchEvent], T],
+    selected: Container[str],
+    since: int,
+    backlog: WatchBacklog,
+    limit: int | None = None,
+) -> tuple[dict[str, T], int]:
+    """Read the selected keys at one index >= `since`, as the module's docstring explains.
+
+    `read_page` takes the first key and the oldest acceptable index. `item_of` returns the item
+    for a "set" event.
+    """
+    found, boundary = backlog.progress or (dict[str, T](), "")
+    while boundary is not None and (limit is None or len(found) < limit):
+        items, following, since = await read_page(boundary, since)
+        for event in backlog.take_until(since):
+            if event.kind == "cleared":
+                found.clear()
+            elif (key := event.payload[0]) < boundary and key in selected:
+                if event.kind == "set":
+                    found[key] = item_of(event)
+                else:
+                    found.pop(key, None)
+        found.update(items)
+        backlog.progress = found, following
+        boundary = following
+    return {key: found[key] for key in sorted(found)[:limit]}, since
+
+
+def read_after(
+    resource: ResourceHandle, since: int, query: Operation[*Args, T], *args: *Args
+) -> Awaitable[tuple[T, int]]:
+    """Read at or after an index that this session has seen, which any server can do by itself."""
+    return resource.query(query, *args, consistency=Consistency.SEQUENTIAL, at_least=since)
+
+
+def next_start(keys: list[str], more: bool) -> str | None:
+    """Return where the page after these keys starts, or None if there is none."""
+    return keys[-1] + "\0" if more else None
+
+
+def new_value(event: WatchEvent) -> bytes:
+    """Return the value of a "set" event."""
+    value: bytes = event.payload[1]
+    return value

@@ -109,6 +109,8 @@ _INHERITED_COMMANDS = SETS | {
     *("subscribe", "unsubscribe"),
 }
 """Every subclass was released with these commands. Do not add to them: see `folkmoot_adopts`."""
+MAP_PROXY_COMMANDS = frozenset({"folkmoot_touch_if", "folkmoot_delete_if", "folkmoot_delete_many"})
+"""What a machine must adopt if its proxy is a subclass of `Map`."""
 
 
 class MapState(TypedDict):
@@ -147,7 +149,10 @@ class MapMachine(SubscribedMachine):
     """
 
     type_name = "map"
-    of_one_key: ClassVar[Set[str]] = SETS | {"touch", "delete", "pop", "check"}
+    of_one_key: ClassVar[Set[str]] = SETS | {
+        *("touch", "delete", "pop", "check"),
+        *("folkmoot_touch_if", "folkmoot_delete_if"),
+    }
     """Commands that look at their key alone."""
     can_be_tried = True
     keys_watched = None
@@ -220,6 +225,8 @@ class MapMachine(SubscribedMachine):
         """Return the keys of a command that looks at no others."""
         if name == "set_many":
             return cast("dict[str, bytes]", args[0]).keys()
+        if name == "folkmoot_delete_many":
+            return cast("list[str]", args[0])
         # Whether a session may own a key depends on how many others it owns.
         is_of_one = name in self.of_one_key and not owner_in(name, args)
         return [args[0]] if is_of_one else None
@@ -354,6 +361,24 @@ class MapMachine(SubscribedMachine):
         return context.index
 
     @command
+    @needs_level(level_for_ttl(1))
+    def folkmoot_touch_if(
+        self,
+        context: Context,
+        key: Key,
+        ttl: TimeToLive,
+        if_version: Version,
+        if_value: bytes | None,
+    ) -> int | None:
+        """Like `touch`, but return None if the key has another value."""
+        if not self._matches(context, key, if_version, if_value):
+            return None
+        revision = self.touch(context, key, ttl)
+        if ttl:
+            context.restate("touch", key, ttl)
+        return revision
+
+    @command
     @frees
     def delete(self, context: Context, key: str, if_version: int = ANY) -> int | None:
         """Remove a key. Returns the revision, or None where it is absent."""
@@ -364,6 +389,26 @@ class MapMachine(SubscribedMachine):
         context.accept()
         self._remove(context, key, "removed")
         return context.index
+
+    @command
+    @frees
+    def folkmoot_delete_if(
+        self, context: Context, key: str, if_version: Version, if_value: bytes
+    ) -> int | None:
+        """Like `delete`, but return None if the key has another value."""
+        if not self._matches(context, key, if_version, if_value):
+            return None
+        return self.delete(context, key)
+
+    @command
+    @frees
+    def folkmoot_delete_many(self, context: Context, keys: Wanted) -> tuple[int, int]:
+        """Remove the keys that exist. Returns (revision, how many)."""
+        present = [key for key in dict.fromkeys(keys) if self.contains(context, key)]
+        context.accept()  # like `set_many`, it has no condition that could abort a transaction
+        context.worked(len(keys) - len(present))
+        self._remove_many(context, present, "removed")
+        return context.index, len(present)
 
     @command
     @frees
@@ -415,11 +460,7 @@ class MapMachine(SubscribedMachine):
         value = self._values.get(key)
         if value is None or (self._uses_wall and self._is_expired(context, key)):
             return None
-        expiry = self._expiries.get(key)
-        if expiry is None:
-            return value, self._versions[key], None
-        now = wall_now(context) if expiry[0] >= WALL else context.time
-        return value, self._versions[key], max(expiry[0] - now, 1)
+        return value, self._versions[key], self._remaining_ms(context, key)
 
     @query
     def get_many(self, context: QueryContext, keys: Wanted) -> list[bytes | None]:
@@ -474,6 +515,23 @@ class MapMachine(SubscribedMachine):
                 break
             keys.append(key)
         return keys, [stored[key] for key in keys] if values else None, more
+
+    @query
+    def folkmoot_entry_page(
+        self, context: QueryContext, prefix: str, start: str, stop: str | None, limit: int
+    ) -> tuple[list[str], list[tuple[bytes, int, int | None]], bool]:
+        """Like `page`, with each key's value, version, and milliseconds to live or None."""
+        keys, _, more = self.page(context, prefix, start, stop, limit, True)
+        values, versions = self._values, self._versions
+        rows = [(values[key], versions[key], self._remaining_ms(context, key)) for key in keys]
+        return keys, rows, more
+
+    @query
+    def folkmoot_ttls(
+        self, context: QueryContext, keys: Annotated[list[str], Count(PAGE_KEYS_MAX)]
+    ) -> list[int | None]:
+        """Return each key's milliseconds to live: None if it never expires, 0 if it is absent."""
+        return [self._remaining_ms(context, key) if key in self._values else 0 for key in keys]
 
     @query
     def folkmoot_entries(
@@ -592,6 +650,19 @@ class MapMachine(SubscribedMachine):
     def _is_expired(self, context: QueryContext, key: str) -> bool:
         """Return whether a key is past its wall-clock expiry and only awaits removal."""
         return key in self._expiries and WALL <= self._expiries[key][0] <= wall_now(context)
+
+    def _remaining_ms(self, context: QueryContext, key: str) -> int | None:
+        expiry = self._expiries.get(key)
+        if expiry is None:
+            return None
+        now = wall_now(context) if expiry[0] >= WALL else context.time
+        return max(expiry[0] - now, 1)
+
+    def _matches(self, context: Context, key: str, if_version: int, if_value: bytes | None) -> bool:
+        """Return whether a key exists, with `if_value` if given. Raises for another version."""
+        if if_version != ANY:
+            self._check_version(context, key, if_version)
+        return self.contains(context, key) and if_value in (None, self._values[key])
 
     def _check_version(self, context: Context, key: str, if_version: int) -> None:
         version = self._versions.get(key, 0)

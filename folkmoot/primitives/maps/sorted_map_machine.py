@@ -9,7 +9,7 @@ Pure: no I/O, no clock, no randomness. `sorted_map.py` is the other half.
 from __future__ import annotations
 
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
-from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS, MapMachine
 
 Found = tuple[str, bytes]
 
@@ -20,6 +20,7 @@ class SortedMapMachine(MapMachine):
     type_name = "sorted_map"
     can_be_tried = True
     is_proven = True
+    folkmoot_adopts = MAP_PROXY_COMMANDS
 
     @command
     @frees

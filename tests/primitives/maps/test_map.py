@@ -18,7 +18,6 @@ from folkmoot.core.errors import (
     ClosedError,
     ConditionFailed,
     Fenced,
-    LimitExceeded,
     OperationTimeout,
     ResourceDeleted,
     ResourceTypeError,
@@ -343,8 +342,7 @@ async def test_values_that_are_too_much_at_once(monkeypatch: pytest.MonkeyPatch)
     async with live() as it:
         m = it.map(codec="bytes")
         await m.set_many({"a": b"12345678", "b": b"12345678"})
-        with pytest.raises(LimitExceeded, match="of these 2 keys"):
-            await m.get_many(["a", "b"])
+        assert await m.get_many(["a", "b"]) == {"a": b"12345678", "b": b"12345678"}
         assert await m.items() == [("a", b"12345678"), ("b", b"12345678")]
 
 

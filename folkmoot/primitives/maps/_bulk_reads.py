@@ -1,0 +1,104 @@
+"""`Map.entries` and `Map.get_many`, for results that need more than one response.
+
+`map_listing.py` explains how several pages make one revision.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from folkmoot.core.errors import LimitExceeded
+from folkmoot.primitives.maps.map_listing import (
+    Found,
+    Listing,
+    Page,
+    new_value,
+    next_start,
+    read_after,
+    read_pages,
+)
+from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, MapMachine
+from folkmoot.primitives.maps.map_types import Range
+from folkmoot.primitives.watching.watch import WatchBacklog, WatchEvent
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+Row = tuple[bytes, int, int | None]
+"""A value, its version, and its TTL in milliseconds."""
+_UNKNOWN_TTL = -1
+
+
+class EntryListing(Listing):
+    """A range of a map with versions and TTLs."""
+
+    def __init__(self, resource: ResourceHandle, where: Range, limit: int | None) -> None:
+        self._resource = resource
+        self._where = where
+        self._limit = limit
+
+    async def present(self, since: int, backlog: WatchBacklog) -> dict[str, Row]:
+        """Read the values and versions at one index >= `since`."""
+        rows, index = await read_pages(
+            self._read_page, _row_of, self._where, since, backlog, self._limit
+        )
+        await self._fill_ttls(rows, index)
+        return rows
+
+    async def _read_page(self, start: str, since: int) -> Page[Row]:
+        where, limit = self._where, self._limit or PAGE_KEYS_MAX
+        args = where.prefix, max(start, where.start), where.stop, limit
+        (keys, rows, more), index = await read_after(
+            self._resource, since, MapMachine.folkmoot_entry_page, *args
+        )
+        return zip(keys, rows, strict=True), next_start(keys, more), index
+
+    async def _fill_ttls(self, rows: dict[str, Row], since: int) -> None:
+        """Read the TTLs of the keys that were set during the listing. Events do not carry them."""
+        unknown = [key for key, row in rows.items() if row[2] == _UNKNOWN_TTL]
+        limits = self._resource.client.limits
+        count = max(1, min(PAGE_KEYS_MAX, limits.frame_bytes_max // 2 // limits.key_bytes_max))
+        for at in range(0, len(unknown), count):
+            keys = unknown[at : at + count]
+            ttls, _ = await read_after(self._resource, since, MapMachine.folkmoot_ttls, keys)
+            for key, ttl in zip(keys, ttls, strict=True):
+                rows[key] = rows[key][0], rows[key][1], ttl
+
+
+def _row_of(event: WatchEvent) -> Row:
+    return new_value(event), event.index, _UNKNOWN_TTL
+
+
+class KeyListing(Listing):
+    """The values of given keys.
+
+    Servers refuse `get_many` if several values exceed a page, but always return a single value.
+    So this adapts the number of keys per request, which works with every release.
+    """
+
+    def __init__(self, resource: ResourceHandle, keys: Iterable[str]) -> None:
+        self._resource = resource
+        self._keys = sorted(set(keys))
+        self._count = max(1, len(self._keys) // 2)
+
+    async def present(self, since: int, backlog: WatchBacklog) -> Found:
+        """Read the keys that exist at one index >= `since`."""
+        return await read_pages(self._read_page, new_value, set(self._keys), since, backlog)
+
+    async def _read_page(self, start: str, since: int) -> Page[bytes]:
+        first = bisect_left(self._keys, start)
+        while True:
+            keys = self._keys[first : first + self._count]
+            try:
+                values, index = await read_after(self._resource, since, MapMachine.get_many, keys)
+                break
+            except LimitExceeded:
+                if len(keys) == 1:
+                    raise
+                self._count = len(keys) // 2
+        items = [(key, data) for key, data in zip(keys, values, strict=True) if data is not None]
+        if 2 * sum(len(data) for _, data in items) <= PAGE_BYTES_MAX:
+            self._count *= 2
+        return items, next_start(keys, keys[-1] != self._keys[-1]), index
