@@ -73,6 +73,13 @@ if_version_option = click.option(
     metavar="N",
     help="Write only if the entry has this version; 0 means it must not exist.",
 )
+if_value_option = click.option(
+    "--if-value", metavar="VALUE", help="Delete only if the entry has this value."
+)
+wait_option = click.option(
+    "--wait", type=SECONDS, metavar="SECONDS", help="Wait this long for the entry to exist."
+)
+equals_option = click.option("--equals", metavar="VALUE", help="With --wait: wait for this value.")
 ttl_option = click.option(
     "--ttl", type=SECONDS, metavar="SECONDS", help="Expire the entry after this many seconds."
 )

@@ -217,7 +217,8 @@ class DataCommand(CliCommand):
     minus: `set offsets berlin -5`.
 
     A word that begins so and is no option of ours is an argument, as long as one is missing or it
-    is a number. One too many is an option mistyped, and is refused as such.
+    is a number. One too many is an option mistyped, and is refused as such. A variadic argument
+    needs `--many`, so that a key with missing quotes is not taken for several.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -227,8 +228,8 @@ class DataCommand(CliCommand):
         is_surplus = len(arguments) > needed and any(map(_looks_like_option, arguments))
         if lacks_value or is_surplus:
             return super().parse_args(ctx, args)  # click says what is wrong with which option
-        taken = sum(isinstance(one, click.Argument) for one in self.params)
-        if arguments[taken:] and not ctx.resilient_parsing:
+        taken = sum(isinstance(one, click.Argument) and one.nargs == 1 for one in self.params)
+        if arguments[taken:] and "--many" not in options and not ctx.resilient_parsing:
             surplus = f"unexpected extra argument {arguments[taken]!r}"
             ctx.fail(f"{surplus} (a value with spaces needs quotes)")
         return super().parse_args(ctx, [*options, "--", *arguments])

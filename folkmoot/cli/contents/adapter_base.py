@@ -24,6 +24,8 @@ from folkmoot.transport.codec import unpack
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
+    from folkmoot.primitives.maps._key_wait import Accepts
+    from folkmoot.primitives.maps.map_types import Entry
     from folkmoot.primitives.watching.watch import Watch
 
 Record = dict[str, Any]
@@ -167,6 +169,14 @@ class Adapter(ABC):
         """Return what is stored under a key, decoded with `read`."""
         raise self.unsupported("get")
 
+    async def wait_for(self, key: str, accepts: Accepts, wait_s: float) -> Found | None:
+        """Return the key's first acceptable value as stored, or None after `wait_s` seconds."""
+        raise self.unsupported("get --wait")
+
+    def versioned(self, prefix: str) -> AsyncIterator[tuple[str, Entry[bytes]]]:
+        """Like `entries`, with versions."""
+        raise self.unsupported("items --versions")
+
     async def replaced(self, key: str) -> bytes | None:
         """Return the value that `set` would replace."""
         found = await self.get(key, bytes)
@@ -187,6 +197,14 @@ class Adapter(ABC):
     async def delete(self, key: str, flags: WriteFlags) -> int | None:
         """Delete a key. Return the revision, if there is one. Raises KeyError if it is absent."""
         raise self.unsupported("del")
+
+    async def delete_if(self, key: str, accepts: Accepts, flags: WriteFlags) -> int:
+        """Like `delete`. Raises ConditionFailed unless the stored value is acceptable."""
+        raise self.unsupported("del --if-value")
+
+    async def delete_many(self, keys: list[str]) -> tuple[int, int]:
+        """Delete keys atomically. Return the revision, and how many of them existed."""
+        raise self.unsupported("del --many")
 
     async def delete_value(self, key: str, data: bytes, codec: CodecName) -> int | None:
         """Like `delete`, for one of several values of a key."""

@@ -6,6 +6,7 @@ The commands convert values (`values.py`) and leave the rest to the resource's a
 from __future__ import annotations
 
 import sys
+from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -13,7 +14,9 @@ import click
 from folkmoot.cli.common.argument_types import KEY, NAME, Whole
 from folkmoot.cli.common.data_options import (
     codec_option,
+    equals_option,
     expires_option,
+    if_value_option,
     if_version_option,
     kind_option,
     name_argument,
@@ -22,16 +25,19 @@ from folkmoot.cli.common.data_options import (
     ttl_option,
     type_option,
     value_of,
+    wait_option,
     with_adapter,
 )
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
 from folkmoot.cli.contents.resources import look_up, tell_if_absent
+from folkmoot.core.errors import UsageError
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.values import Codec, Type
-    from folkmoot.cli.contents.adapter_base import Adapter
+    from folkmoot.cli.contents.adapter_base import Adapter, Record
+    from folkmoot.primitives.maps._key_wait import Accepts
 
 _key = click.argument("key", type=NAME)
 
@@ -39,6 +45,9 @@ _key = click.argument("key", type=NAME)
 @click.command(cls=DataCommand)
 @raw_option
 @codec_option
+@wait_option
+@equals_option
+@kind_option
 @name_argument
 @click.argument("key", type=KEY)
 @click.pass_obj
@@ -46,19 +55,35 @@ def get(
     options: Options,
     raw: bool,
     codec: Codec | None,
+    wait: float | None,
+    equals: str | None,
+    kind: str | None,
     map_name: str,
     key: str,
-    kind: str | None = None,
 ) -> int:
     """Print the value of KEY. Exits with 1 if the key does not exist.
 
     KEY is a path in a tree, an index in a list, and an element in a set. A multimap gives a list
     of values. Strings are printed unchanged, and other values as JSON. With --json, the fields
     are key, value, version and ttl.
+
+    --wait works on maps and values, and exits with 1 when the time is up. A resource that does
+    not exist yet is opened as a map unless you pass --kind.
     """
+    if equals is not None and wait is None:
+        raise click.UsageError("--equals needs --wait SECONDS")
+    typed = None if equals is None else value_of(equals)
 
     async def use(target: Adapter) -> None:
-        found = await target.get(key, bytes if raw else (await target.values(codec)).read)
+        if wait is None:
+            found = await target.get(key, bytes if raw else (await target.values(codec)).read)
+        else:
+            accepts = _equal_to(typed, target, key, "bytes" if raw else codec)
+            found = await target.wait_for(key, accepts, wait)
+            if found is None and typed is not None:
+                raise Absent(f"{key or map_name!r} did not equal {equals!r} within {wait:g} s")
+            if found is not None and isinstance(data := found.value, bytes) and not raw:
+                found = found._replace(value=(await target.values(codec, [data])).read(data))
         if found is None:
             raise await _absent(target, key)
         if options.json:
@@ -69,6 +94,28 @@ def get(
             options.out.value(found.value)
 
     return with_adapter(options, map_name, kind, use)
+
+
+def _equal_to(
+    typed: bytes | None, target: Adapter, key: str, codec: Codec | None, type_: Type | None = None
+) -> Accepts:
+    """Return a test for stored values, which reads `typed` as `set` would to replace them."""
+    from folkmoot.primitives.values.json_form import plain_values
+
+    async def accepts(data: bytes) -> bool:
+        if typed is None or codec == "bytes":
+            return typed in (None, data)
+        values = (await target.values(codec, [data])).instead_of(key, data)
+        try:
+            wanted, _ = target.encode(values, typed, type_)
+        except UsageError:
+            if type_ is not None:
+                raise
+            return False  # the stored value has another type
+        essence = plain_values(values.codec).essence
+        return essence(data) == essence(wanted)
+
+    return accepts
 
 
 async def _absent(target: Adapter, key: str) -> Absent:
@@ -172,7 +219,7 @@ def add(
     folkmoot add roles ada editor --kind multi_map  prints whether it is new
     folkmoot add hits /home 5 --kind counter_map    prints the count
 
-    VALUE is read as by `set`.
+    VALUE is read as by `set`. --ttl and --expires-at apply only if the entry is new.
     """
     from folkmoot.cli.common.argument_types import bytes_of
     from folkmoot.cli.contents.adapter_base import WriteFlags
@@ -197,33 +244,57 @@ def add(
 @click.option(
     "--if-version", type=Whole(min=1), metavar="N", help="Delete only if the key has this version."
 )
+@if_value_option
+@click.option("--many", is_flag=True, help="Delete several keys of a map atomically.")
 @click.option("--recursive", is_flag=True, help="Also delete a tree node's descendants.")
 @click.option("--value", metavar="VALUE", help="Delete only this value of a multimap's key.")
 @type_option
 @codec_option
 @name_argument
 @_key
+@click.argument("more", metavar="[KEY]...", type=NAME, nargs=-1)
 @click.pass_obj
 def delete(
     options: Options,
     if_version: int | None,
+    if_value: str | None,
+    many: bool,
     recursive: bool,
     value: str | None,
     type_: Type | None,
     codec: Codec | None,
     map_name: str,
     key: str,
+    more: tuple[str, ...] | None,
     kind: str | None = None,
 ) -> int:
-    """Delete KEY and print the revision. Exits with 1 if the key does not exist."""
+    """Delete KEY and print the revision. Exits with 1 if the key does not exist.
+
+    With --many, exits with 1 if none of the keys exists.
+    """
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
     flags = WriteFlags(if_version=if_version, recursive=recursive or None)
     typed = None if value is None else value_of(value)
+    if many:
+        if flags != WriteFlags() or (value, if_value) != (None, None):
+            raise click.UsageError(
+                "--many takes no --if-version, --if-value, --value or --recursive"
+            )
+        return _delete_many(options, map_name, [key, *(more or ())])
+    if more:
+        raise click.UsageError(f"unexpected extra argument {more[0]!r}: pass --many")
+    if value is not None and if_value is not None:
+        raise click.UsageError("--value is for a multimap and --if-value for a map: pass only one")
+    expected = None if if_value is None else value_of(if_value)
 
     async def use(target: Adapter) -> None:
+        revision: int | None
         try:
-            if typed is None:
+            if expected is not None:
+                accepts = _equal_to(expected, target, key, codec, type_)
+                revision = await target.delete_if(key, accepts, flags)
+            elif typed is None:
                 revision = await target.delete(key, flags)
             else:
                 flags.only(target)
@@ -236,6 +307,17 @@ def delete(
         _show_change(options, key, revision)
 
     return with_adapter(options, map_name, kind, use)
+
+
+def _delete_many(options: Options, map_name: str, keys: list[str]) -> int:
+    async def use(target: Adapter) -> None:
+        revision, count = await target.delete_many(keys)
+        if not count:
+            raise Absent(f"none of the {len(keys)} keys is in {target}")
+        options.applied = "yes"
+        options.out.revision({"deleted": count, "revision": revision})
+
+    return with_adapter(options, map_name, None, use)
 
 
 @click.command(cls=DataCommand)
@@ -261,21 +343,32 @@ def keys(options: Options, prefix: str, map_name: str) -> int:
 @prefix_option
 @raw_option
 @codec_option
+@click.option("--versions", is_flag=True, help="Also print the version and TTL of a map's keys.")
 @name_argument
 @click.pass_obj
-def items(options: Options, prefix: str, raw: bool, codec: Codec | None, map_name: str) -> int:
+def items(
+    options: Options, prefix: str, raw: bool, codec: Codec | None, versions: bool, map_name: str
+) -> int:
     """List the contents of any data primitive in key order, one entry per line.
 
     The resource is read in pages, so concurrent changes may or may not appear.
     """
 
+    async def rows(target: Adapter) -> AsyncIterator[tuple[str, bytes, Record]]:
+        if versions:
+            async for key, one in target.versioned(prefix):
+                yield key, one.value, {"version": one.version, "ttl": one.ttl}
+        else:
+            async for entry in target.entries(prefix):
+                yield entry.key, entry.data, {}
+
     async def use(target: Adapter) -> None:
         read = None
-        async for entry in target.entries(prefix):
+        async for key, data, details in rows(target):
             if read is None:
-                read = bytes if raw else (await target.values(codec, [entry.data])).read
-            row = {"key": target.label(entry.key), "value": read(entry.data)}
-            shown = {column: row[column] for column in target.columns()}
+                read = bytes if raw else (await target.values(codec, [data])).read
+            row = {"key": target.label(key), "value": read(data)}
+            shown = {column: row[column] for column in target.columns()} | details
             options.out.event(shown, tuple(shown.values()))
         if read is None:
             await tell_if_absent(target.cluster, options, target.type_name, map_name)

@@ -18,12 +18,19 @@ from folkmoot.cli.contents.adapter_base import (
     batches,
     integer_in,
 )
-from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded, UsageError
+from folkmoot.core.errors import (
+    BadCommand,
+    ConditionFailed,
+    LimitExceeded,
+    OperationTimeout,
+    UsageError,
+)
 from folkmoot.primitives.data.multi_map import pair_key
 from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.tree import _checked as checked_path
 from folkmoot.primitives.data.tree_machine import TreeMachine
-from folkmoot.primitives.maps.map import Changed, Deleted, Map
+from folkmoot.primitives.maps._key_wait import Accepts, wait_for_key
+from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries
 from folkmoot.primitives.maps.map_machine import NOBODY
 from folkmoot.primitives.values.encoding import CodecName
@@ -124,11 +131,52 @@ class StoredAsMap(Adapter):
         return {"added": revision is not None}
 
 
-class MapAdapter(StoredAsMap):
+class _Comparable(StoredAsMap):
+    """A type whose keys each hold one independent value."""
+
+    async def wait_for(self, key: str, accepts: Accepts, wait_s: float) -> Found | None:
+        """Include the version and TTL, unless the value has changed again."""
+        await self.get(key, bytes)  # validates the key
+        try:
+            data = await wait_for_key(self.resource, key, accepts, wait_s, "")
+        except OperationTimeout:
+            await self.get(key, bytes)  # raises if the cause is an unavailable cluster
+            return None
+        found = await self.get(key, bytes)
+        return found if found and found.value == data else Found(data)
+
+    async def delete_if(self, key: str, accepts: Accepts, flags: WriteFlags) -> int:
+        """Compare here, and have the servers check that the bytes are unchanged."""
+        given = flags.only(self, "if_version")
+        while (data := await self.replaced(key)) is not None:
+            if not await accepts(data):
+                where = f"{key!r} in {self}" if key else str(self)
+                raise ConditionFailed(f"{where} does not equal --if-value, so it was not deleted")
+            if done := await self._map.delete(key, if_value=data, **given, timeout=self.timeout_s):
+                return done
+        raise KeyError(key)
+
+
+class MapAdapter(_Comparable):
     """A map."""
 
     type_name = "map"
     usage = "`get NAME KEY`, `set NAME KEY VALUE` or `del NAME KEY`"
+
+    async def versioned(self, prefix: str) -> AsyncIterator[tuple[str, Entry[bytes]]]:
+        """Read page by page."""
+        start: str | None = ""
+        while start is not None:
+            page = await self._map.entry_page(prefix=prefix, start=start, timeout=self.timeout_s)
+            start = page.next
+            for item in page.items.items():
+                yield item
+
+    async def delete_many(self, keys: list[str]) -> tuple[int, int]:
+        """Skip the keys that are absent."""
+        proxy = self._map
+        count = await proxy.delete_many(keys, timeout=self.timeout_s)
+        return proxy.revision, count
 
 
 class SortedMapAdapter(MapAdapter):
@@ -155,13 +203,13 @@ class CounterMapAdapter(MapAdapter):
         return words[0], words[1] if words[1:] else b"1"
 
     async def add(self, key: str, data: bytes, codec: CodecName, flags: WriteFlags) -> Record:
-        """Add to a count."""
-        flags.only(self)
+        """Add to a count. An expiry applies only if the key is new."""
+        given = flags.only(self, *EXPIRY)
         counts = self.cluster.counter_map(self.name)
-        return {"value": await counts.add(key, integer_in(data), timeout=self.timeout_s)}
+        return {"value": await counts.add(key, integer_in(data), **given, timeout=self.timeout_s)}
 
 
-class ValueAdapter(StoredAsMap):
+class ValueAdapter(_Comparable):
     """A value: a map with the single key ""."""
 
     type_name = "value"
@@ -183,6 +231,10 @@ class ValueAdapter(StoredAsMap):
     async def delete(self, key: str, flags: WriteFlags) -> int | None:
         """Delete the value."""
         return await super().delete(self._no_key(key, "del"), flags)
+
+    async def delete_if(self, key: str, accepts: Accepts, flags: WriteFlags) -> int:
+        """Delete the value if it is acceptable."""
+        return await super().delete_if(self._no_key(key, "del"), accepts, flags)
 
     keys = Adapter.keys
 

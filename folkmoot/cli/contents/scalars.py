@@ -9,12 +9,15 @@ import click
 from folkmoot.cli.common.argument_types import NAME, Whole
 from folkmoot.cli.common.data_options import (
     codec_option,
+    equals_option,
     expires_option,
+    if_value_option,
     if_version_option,
     name_argument,
     raw_option,
     ttl_option,
     type_option,
+    wait_option,
 )
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
@@ -32,6 +35,9 @@ if TYPE_CHECKING:
 @ttl_option
 @expires_option
 @if_version_option
+@if_value_option
+@wait_option
+@equals_option
 @name_argument
 @click.argument("action", type=click.Choice(["get", "set", "del"]), default="get")
 @click.argument("value", required=False)
