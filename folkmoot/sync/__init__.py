@@ -29,6 +29,7 @@ from folkmoot.sync.grant import Firing, Grant, Guarded, Locks, Task, Term
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease
+from folkmoot.sync.map_dict import MapDict
 from folkmoot.sync.mutex import Mutex
 from folkmoot.sync.reader import Consumer, Delivery, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
@@ -46,6 +47,7 @@ __all__ = [
     "HandOver",
     "Lease",
     "Locks",
+    "MapDict",
     "MapView",
     "Membership",
     "Messages",

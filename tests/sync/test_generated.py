@@ -17,6 +17,9 @@ FOR_THREADS = {
     folkmoot.sync.Term: {"lost", "on_lost"},
     folkmoot.sync.Task: {"lost", "on_lost", "attempt", "id"},  # attributes there
     folkmoot.sync.Firing: {"lost", "on_lost", "due"},
+    folkmoot.sync.Map: {"as_dict"},
+    folkmoot.sync.SortedMap: {"as_dict"},
+    folkmoot.sync.CounterMap: {"as_dict"},
     folkmoot.sync.Membership: {"name"},
     folkmoot.sync.Registration: {"name"},
     folkmoot.sync.Watch: {"get", "revision"},  # a read with a timeout; an attribute of the other
