@@ -62,6 +62,21 @@ class MapDict(MutableMapping[str, V]):
     def __len__(self) -> int:
         return self._map.size()
 
+    @overload
+    def get(self, key: str, default: None = None) -> V | None: ...
+    @overload
+    def get(self, key: str, default: V) -> V: ...
+    @overload
+    def get(self, key: str, default: D) -> V | D: ...
+    def get(self, key: str, default: Any = None) -> Any:
+        """Return a key's value, or `default` if the key is absent.
+
+        Args:
+            key: The key.
+            default: The result if the key is absent.
+        """
+        return self._map.get(key, default) if _is_key(key) else default
+
     def copy(self) -> dict[str, V]:
         """Return the contents at a single revision. `dict(d)` would read each key separately."""
         return self._map.snapshot().items

@@ -89,15 +89,14 @@ class KeyListing(Listing):
 
     async def _read_page(self, start: str, since: int) -> Page[bytes]:
         first = bisect_left(self._keys, start)
-        while True:
-            keys = self._keys[first : first + self._count]
-            try:
-                values, index = await read_after(self._resource, since, MapMachine.get_many, keys)
-                break
-            except LimitExceeded:
-                if len(keys) == 1:
-                    raise
-                self._count = len(keys) // 2
+        keys = self._keys[first : first + self._count]
+        try:
+            values, index = await read_after(self._resource, since, MapMachine.get_many, keys)
+        except LimitExceeded:
+            if len(keys) == 1:
+                raise
+            self._count = len(keys) // 2
+            return await self._read_page(start, since)
         items = [(key, data) for key, data in zip(keys, values, strict=True) if data is not None]
         if 2 * sum(len(data) for _, data in items) <= PAGE_BYTES_MAX:
             self._count *= 2

@@ -17,7 +17,7 @@ So after the last page it is the whole range, at the index of that page.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
 from itertools import repeat
 from typing import TYPE_CHECKING, NoReturn, TypeVar, TypeVarTuple
 
@@ -103,7 +103,7 @@ async def read_range(
 async def read_pages(
     read_page: Callable[[str, int], Awaitable[Page[T]]],
     item_of: Callable[[WatchEvent], T],
-    selected: Container[str],
+    selected: Range | Set[str],
     since: int,
     backlog: WatchBacklog,
     limit: int | None = None,
