@@ -90,6 +90,7 @@ from folkmoot.sync.grant import (
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease, async_lease
+from folkmoot.sync.map_dict import MapDict
 from folkmoot.sync.mutex import ClusterWithMutexes
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
@@ -131,15 +132,15 @@ __all__ = [
 
 @instead(
     {
-        "x[key]": "m.get(key)",
-        "x[key] =": "m.set(key, value)",
-        "del x[key]": "m.delete(key)",
-        "in": "m.contains(key)",
-        "for": "for key, value in m.items():",
+        "x[key]": "m.as_dict()[key]",
+        "x[key] =": "m.as_dict()[key] = value",
+        "del x[key]": "del m.as_dict()[key]",
+        "in": "key in m.as_dict()",
+        "for": "for key in m.as_dict():",
         "async for": "with m.watch() as changes:",
-        "len": "m.size()",
-        "update": "m.set_many(values)",
-        "setdefault": "m.create(key, value)` and then `m.get(key)",
+        "len": "len(m.as_dict())",
+        "update": "m.as_dict().update(values)",
+        "setdefault": "m.as_dict().setdefault(key, value)",
         "put_if_absent": "m.create(key, value)",
         "setnx": "m.create(key, value)",
         "view": "with m.cached() as view:",
@@ -147,6 +148,7 @@ __all__ = [
         "add": "m.create(key, value)",
         "remove": "m.delete(key)",
         "incr": 'cluster.counter_map("counts").add(key)',
+        "popitem": "m.as_dict().popitem()",
     }
 )
 class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
@@ -155,6 +157,10 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
     In results with several values, one that cannot be decoded appears as an `Undecodable`.
     """
+
+    def as_dict(self) -> MapDict[V]:
+        """Return a `MutableMapping` that reads and writes this map."""
+        return MapDict(self)
 
     @property
     def revision(self) -> int:
@@ -351,22 +357,47 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         return self._run(lambda: self._async.pop(key, default, **options))
 
     def delete(
-        self, key: str, *, if_version: int | None = None, **options: Unpack[WriteOptions]
+        self,
+        key: str,
+        *,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
+        **options: Unpack[WriteOptions],
     ) -> int | None:
         """Delete a key. Watchers receive `Deleted`.
 
         Args:
             key: The key.
             if_version: The version that the key must have. 0 requires the key to be absent.
+            if_value: The value that the key must currently have.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The revision of the change, or `None` if the key was absent.
+            The revision of the change, or `None` if the key was absent or has another value.
 
         Raises:
             ConditionFailed: `if_version` does not match.
         """
-        return self._run(lambda: self._async.delete(key, if_version=if_version, **options))
+        return self._run(
+            lambda: self._async.delete(key, if_version=if_version, if_value=if_value, **options)
+        )
+
+    def delete_many(self, keys: Iterable[str], **options: Unpack[WriteOptions]) -> int:
+        """Delete several keys atomically, skipping those that are absent.
+
+        Watchers receive `Deleted` for each, or a `Resync` for more than 1,000.
+
+        Args:
+            keys: The keys to delete.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            The number of keys deleted.
+
+        Raises:
+            TooLarge: The keys do not fit in one request.
+        """
+        return self._run(lambda: self._async.delete_many(keys, **options))
 
     def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
         """Delete all keys with a prefix. Watchers receive `Deleted` for each.
@@ -403,6 +434,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         ttl: Duration | None = None,
         *,
         expires_at: Timestamp | None = None,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
         **options: Unpack[WriteOptions],
     ) -> int | None:
         """Replace or remove a key's TTL without changing its version or notifying watchers.
@@ -411,12 +444,21 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             key: The key.
             ttl: Seconds until the key expires. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            if_version: The version that the key must have.
+            if_value: The value that the key must currently have.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The revision of the change, or `None` if the key is absent.
+            The revision of the change, or `None` if the key is absent or has another value.
+
+        Raises:
+            ConditionFailed: `if_version` does not match.
         """
-        return self._run(lambda: self._async.touch(key, ttl, expires_at=expires_at, **options))
+        return self._run(
+            lambda: self._async.touch(
+                key, ttl, expires_at=expires_at, if_version=if_version, if_value=if_value, **options
+            )
+        )
 
     def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
         """Require a key's version without changing it, as a condition of a transaction.
@@ -436,6 +478,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         key: str,
         function: Callable[[V | None], V | Deletion],
         *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
@@ -443,14 +487,16 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     ) -> V | None:
         """Update a key with a function, retrying if another client writes it first.
 
-        Calls from one client for the same key run one at a time. The TTL is preserved. The whole
-        value is rewritten, so stored fields that your class lacks are lost unless you pass
-        `keep_unknown=True`. If the function raises, nothing is written.
+        Calls from one client for the same key run one at a time. The whole value is rewritten, so
+        stored fields that your class lacks are lost unless you pass `keep_unknown=True`. If the
+        function raises, nothing is written.
 
         Args:
             key: The key.
             function: Takes the current value or `None`, and returns the new value or `DELETE`. It
                 can be called more than once.
+            ttl: Seconds from this write until the key expires. `None` keeps the current expiry.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
@@ -466,7 +512,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """
         compute = call_here(function)
         modify = self._async._modify  # noqa: SLF001 - what `modify` does itself
-        return self._run(lambda: modify(key, compute, attempts, fence, timeout, keep_unknown))
+        options = attempts, fence, timeout, keep_unknown, ttl, expires_at
+        return self._run(lambda: modify(key, compute, *options))
 
     @overload
     def get(self, key: str, **options: Unpack[ReadOptions]) -> V | None: ...
@@ -510,9 +557,31 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             The values of the keys that exist, in the order requested.
 
         Raises:
-            LimitExceeded: The values exceed 256 KiB in total.
+            Overloaded: The values span many pages, and the map changes too quickly to read them.
         """
         return self._run(lambda: self._async.get_many(keys, **options))
+
+    def wait_for(
+        self, key: str, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None
+    ) -> V:
+        """Wait until a key exists, or has a given value.
+
+        Even a brief match counts, unless it falls in a gap for which a watch would get a `Resync`.
+
+        Args:
+            key: The key.
+            equals: The value to wait for. By default, any value will do.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+            DecodeError: The stored value cannot be decoded.
+            ResourceDeleted: The map was deleted.
+        """
+        return self._run(lambda: self._async.wait_for(key, equals=equals, timeout=timeout))
 
     def contains(self, key: str, **options: Unpack[ReadOptions]) -> bool:
         """Return whether a key exists.
@@ -641,6 +710,55 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             lambda: self._async.snapshot(
                 prefix=prefix, start=start, stop=stop, limit=limit, **options
             )
+        )
+
+    def entries(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        stop: str | None = None,
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> dict[str, Entry[V]]:
+        """Return each key's value, version and TTL, in key order.
+
+        The values and versions are those of a single revision. The TTLs are read along the way.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys.
+            stop: The exclusive upper bound on keys.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+
+        Raises:
+            Overloaded: The listing spans many pages and changes too quickly to complete.
+        """
+        return self._run(
+            lambda: self._async.entries(
+                prefix=prefix, start=start, stop=stop, limit=limit, **options
+            )
+        )
+
+    def entry_page(
+        self,
+        *,
+        prefix: str = "",
+        start: str = "",
+        limit: int | None = None,
+        **options: Unpack[ReadOptions],
+    ) -> MapPage[Entry[V]]:
+        """Like `page()`, with each key's value, version and TTL.
+
+        Args:
+            prefix: Include only keys that start with this string.
+            start: The inclusive lower bound on keys, such as the previous page's `next`.
+            limit: Maximum number of keys.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(
+            lambda: self._async.entry_page(prefix=prefix, start=start, limit=limit, **options)
         )
 
     def page(
@@ -2179,18 +2297,30 @@ class CounterMap(Map[int]):
     def _async(self) -> _counter_map.CounterMap:
         return cast("_counter_map.CounterMap", super()._async)
 
-    def add(self, key: str, n: int = 1, **options: Unpack[WriteOptions]) -> int:
-        """Add to a counter atomically, keeping its TTL. Watchers receive `Changed`.
+    def add(
+        self,
+        key: str,
+        n: int = 1,
+        *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> int:
+        """Add to a counter atomically. An existing counter keeps its TTL.
+
+        Watchers receive `Changed`.
 
         Args:
             key: The counter's key. A missing counter starts at 0.
             n: The amount to add, which can be negative.
+            ttl: Seconds until the counter expires, if this call creates it. `None` means never.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The new value.
         """
-        return self._run(lambda: self._async.add(key, n, **options))
+        return self._run(lambda: self._async.add(key, n, ttl=ttl, expires_at=expires_at, **options))
 
 
 @instead(
@@ -3905,6 +4035,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         self,
         function: Callable[[V | None], V | Deletion],
         *,
+        ttl: Duration | None = None,
+        expires_at: Timestamp | None = None,
         attempts: int = MODIFY_ATTEMPTS,
         fence: Fence | None = None,
         timeout: Duration | None = None,
@@ -3914,6 +4046,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
 
         Args:
             function: Takes the current value or `None`, and returns the new value or `DELETE`.
+            ttl: Seconds from this write until the value expires. `None` keeps the current expiry.
+            expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
             attempts: Maximum number of attempts.
             fence: A grant that must still be held when the write is applied.
             timeout: Seconds allowed for all attempts. `None` means no limit.
@@ -3927,21 +4061,51 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         """
         return self._run(
             lambda: self._async.modify(
-                function, attempts=attempts, fence=fence, timeout=timeout, keep_unknown=keep_unknown
+                function,
+                ttl=ttl,
+                expires_at=expires_at,
+                attempts=attempts,
+                fence=fence,
+                timeout=timeout,
+                keep_unknown=keep_unknown,
             )
         )
 
-    def delete(self, *, if_version: int | None = None, **options: Unpack[WriteOptions]) -> bool:
+    def delete(
+        self,
+        *,
+        if_version: int | None = None,
+        if_value: V | _Unset = _UNSET,
+        **options: Unpack[WriteOptions],
+    ) -> bool:
         """Delete the value.
 
         Args:
             if_version: Raise `ConditionFailed` unless the value has this version.
+            if_value: Delete it only if it currently equals this.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether it was set.
+            Whether it was deleted.
         """
-        return self._run(lambda: self._async.delete(if_version=if_version, **options))
+        return self._run(
+            lambda: self._async.delete(if_version=if_version, if_value=if_value, **options)
+        )
+
+    def wait_for(self, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None) -> V:
+        """Wait until the value is set, or equals a given one. See `Map.wait_for()`.
+
+        Args:
+            equals: The value to wait for. By default, any value will do.
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            The matching value.
+
+        Raises:
+            OperationTimeout: The timeout expired.
+        """
+        return self._run(lambda: self._async.wait_for(equals=equals, timeout=timeout))
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return the `MapDescription` of the underlying map.
