@@ -5,8 +5,9 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal, NotRequired, TypeVar
 
+import anyio
 from fastapi import Header, Path, Query, Response
 from typing_extensions import TypedDict
 
@@ -24,12 +25,13 @@ from folkmoot.gateway.schemas import (
     Lease,
     Name,
     Value,
+    Wait,
     Written,
     parse_fence,
 )
 from folkmoot.gateway.settings import PAGE_KEYS_MAX
 from folkmoot.gateway.streams import EventStream, watch_stream
-from folkmoot.gateway.values import ToJson, from_json
+from folkmoot.gateway.values import ToJson, from_json, loads
 
 maps = router_for("maps")
 values = router_for("values")
@@ -48,6 +50,8 @@ IfMatch = Annotated[
 ]
 IfAbsent = Annotated[Literal["*"] | None, Header(description="Write only if there is no value.")]
 IfChanged = Annotated[str | None, Header(description="Return 304 if the ETag is among these.")]
+IfValue = Annotated[str | None, Query(description="Delete only if the value equals this JSON.")]
+Equals = Annotated[str | None, Query(description="Require, or with `wait` wait for, this JSON.")]
 _NOT_MODIFIED: dict[int | str, dict[str, Any]] = {304: {"description": "Not modified"}}
 _REPLACE_ATTEMPTS = 100
 
@@ -61,10 +65,12 @@ class Entry(TypedDict):
 
 
 class Item(TypedDict):
-    """A key and its value."""
+    """A key and its value. `version` and `ttl` need `versions=true`."""
 
     key: str
     value: Any
+    version: NotRequired[int]
+    ttl: NotRequired[float | None]
 
 
 class Page(TypedDict):
@@ -103,10 +109,17 @@ async def set_key(
 
 @maps.get("/{name}/keys/{key:path}", response_model=Entry, responses=_NOT_MODIFIED)
 async def get_key(
-    call: Caller, name: Name, key: Key, codec: Codec = None, if_none_match: IfChanged = None
+    call: Caller,
+    name: Name,
+    key: Key,
+    codec: Codec = None,
+    wait: Wait = 0,
+    equals: Equals = None,
+    if_none_match: IfChanged = None,
 ) -> Entry | Response:
-    """Read a key."""
-    entry = await call.client.keep_open(call.cluster.map(name, codec=codec)).entry(key)
+    """Read a key, optionally waiting until it exists or has a value."""
+    proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
+    entry = await _read(call, partial(proxy.entry, key), partial(proxy.wait_for, key), wait, equals)
     if entry is None:
         raise Problem(404, "not_found", f"map {name!r} has no key {key!r}")
     return _entry(call, entry, if_none_match)
@@ -114,12 +127,18 @@ async def get_key(
 
 @maps.delete("/{name}/keys/{key:path}")
 async def delete_key(
-    call: Caller, name: Name, key: Key, fence: Fence = None, if_match: IfMatch = None
+    call: Caller,
+    name: Name,
+    key: Key,
+    fence: Fence = None,
+    if_value: IfValue = None,
+    codec: Codec = None,
+    if_match: IfMatch = None,
 ) -> Deletion:
     """Delete a key."""
-    proxy = call.client.keep_open(call.cluster.map(name))
+    proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
     delete = partial(proxy.delete, key, fence=parse_fence(fence))
-    return await _delete(delete, partial(proxy.entry, key), if_match)
+    return await _delete(delete, partial(proxy.entry, key), if_match, if_value)
 
 
 @maps.get("/{name}")
@@ -130,10 +149,12 @@ async def list_keys(
     cursor: Annotated[str, Query(description="The `next` of the previous page.")] = "",
     limit: Annotated[int, Query(ge=1, le=PAGE_KEYS_MAX)] = 100,
     codec: Codec = None,
+    versions: Annotated[bool, Query(description="Include each key's version and TTL.")] = False,
 ) -> Page:
     """Read one page of keys and values. Large values make it shorter than `limit`."""
     proxy = call.cluster.map(name, codec=codec)
-    return await _page(call.to_json, proxy, prefix, _start_of(cursor), limit)
+    read = _entry_page if versions else _page
+    return await read(call.to_json, proxy, prefix, _start_of(cursor), limit)
 
 
 @maps.get("/{name}/events", response_class=EventStream)
@@ -184,10 +205,16 @@ async def set_value(
 
 @values.get("/{name}", response_model=Entry, responses=_NOT_MODIFIED)
 async def get_value(
-    call: Caller, name: Name, codec: Codec = None, if_none_match: IfChanged = None
+    call: Caller,
+    name: Name,
+    codec: Codec = None,
+    wait: Wait = 0,
+    equals: Equals = None,
+    if_none_match: IfChanged = None,
 ) -> Entry | Response:
-    """Read a value."""
-    entry = await call.cluster.value(name, codec=codec).entry()
+    """Read a value, optionally waiting until it is set or equals a given one."""
+    proxy = call.cluster.value(name, codec=codec)
+    entry = await _read(call, proxy.entry, proxy.wait_for, wait, equals)
     if entry is None:
         raise Problem(404, "not_found", f"value {name!r} is not set")
     return _entry(call, entry, if_none_match)
@@ -195,11 +222,17 @@ async def get_value(
 
 @values.delete("/{name}")
 async def delete_value(
-    call: Caller, name: Name, fence: Fence = None, if_match: IfMatch = None
+    call: Caller,
+    name: Name,
+    fence: Fence = None,
+    if_value: IfValue = None,
+    codec: Codec = None,
+    if_match: IfMatch = None,
 ) -> Deletion:
     """Unset a value."""
-    proxy = call.cluster.value(name)
-    return await _delete(partial(proxy.delete, fence=parse_fence(fence)), proxy.entry, if_match)
+    proxy = call.cluster.value(name, codec=codec)
+    delete = partial(proxy.delete, fence=parse_fence(fence))
+    return await _delete(delete, proxy.entry, if_match, if_value)
 
 
 @values.get("/{name}/events", response_class=EventStream)
@@ -253,11 +286,55 @@ async def _if_matching(write: _Write[R], read: _Read, if_match: str) -> R:
     raise folkmoot.Overloaded("other clients keep changing the value: retry")
 
 
-async def _delete(delete: _Write[object], read: _Read, if_match: str | None) -> Deletion:
+async def _read(
+    call: Call,
+    read: _Read,
+    wait_for: Callable[..., Awaitable[object]],
+    wait: float,
+    equals: str | None,
+) -> folkmoot.Entry[Any] | None:
+    """Read an entry once it is as requested, or None if it is still absent after `wait`."""
+    if not wait and equals is None:
+        return await read()
+    wanted, end = _json_option("equals", equals), anyio.current_time() + wait
+    with call.client.waiters.hold(), call.interruptible():
+        while True:
+            try:
+                value = await wait_for(timeout=max(0, end - anyio.current_time()), **wanted)
+            except folkmoot.OperationTimeout:
+                break
+            # The response needs the version, and the value may have changed again.
+            entry = await read()
+            if entry and (not wanted or call.to_json(entry.value) == call.to_json(value)):
+                return entry
+            if anyio.current_time() >= end:
+                break
+    if (entry := await read()) and wanted:
+        raise folkmoot.ConditionFailed(f"the value did not equal {equals:.60} within {wait:g} s")
+    return entry
+
+
+def _json_option(name: str, text: str | None) -> dict[str, Any]:
+    """Return the keyword argument for an option that holds a JSON value, if it was given."""
+    if text is None:
+        return {}
+    try:
+        document = loads(text.encode())
+    except folkmoot.UsageError:
+        raise invalid(f"{name} is {text!r:.60}: expected JSON (a string needs quotes)") from None
+    return {name: from_json(document)}
+
+
+async def _delete(
+    delete: _Write[object], read: _Read, if_match: str | None, if_value: str | None
+) -> Deletion:
+    delete = partial(delete, **_json_option("if_value", if_value))
     if if_match is None or if_match == "*":
         deleted = bool(await delete())
     else:
         deleted = bool(await _if_matching(delete, read, if_match))
+    if if_value is not None and not deleted:
+        raise folkmoot.ConditionFailed(f"the value is absent or not {if_value:.60}: read it again")
     if if_match and not deleted:
         raise folkmoot.ConditionFailed("If-Match failed: there is no value")
     return {"deleted": deleted}
@@ -276,6 +353,18 @@ async def _page(
     page = await proxy.page(prefix=prefix, start=start, limit=limit)
     cursor = None if page.next is None else _cursor_of(page.next)
     return {"items": _items(to_json, page.items), "next": cursor, "revision": page.revision}
+
+
+async def _entry_page(
+    to_json: ToJson, proxy: folkmoot.Map[Any], prefix: str, start: str, limit: int
+) -> Page:
+    page = await proxy.entry_page(prefix=prefix, start=start, limit=limit)
+    items: list[Item] = [
+        {"key": key, "value": to_json(one.value), "version": one.version, "ttl": one.ttl}
+        for key, one in page.items.items()
+    ]
+    cursor = None if page.next is None else _cursor_of(page.next)
+    return {"items": items, "next": cursor, "revision": page.revision}
 
 
 def _cursor_of(start: str) -> str:

@@ -41,6 +41,19 @@ class _WithValue(_Named):
     codec: CodecName | None = None
 
 
+class _Deletion(_Named):
+    if_version: Version | None = None
+    if_value: Any = None
+    codec: CodecName | None = None
+
+    def conditions(self) -> dict[str, Any]:
+        """Return the arguments for `delete()`. An `if_value` of null compares with null."""
+        given = (
+            {"if_value": from_json(self.if_value)} if "if_value" in self.model_fields_set else {}
+        )
+        return {"if_version": self.if_version, **given}
+
+
 class MapSet(_WithValue):
     """Set a key. The result is its version."""
 
@@ -51,12 +64,18 @@ class MapSet(_WithValue):
     if_version: Version | None = None
 
 
-class MapDelete(_Named):
+class MapDelete(_Deletion):
     """Delete a key, which must exist. The result is the revision."""
 
     op: Literal["map.delete"]
     key: str
-    if_version: Version | None = None
+
+
+class MapDeleteMany(_Named):
+    """Delete the keys that exist. The result is their number."""
+
+    op: Literal["map.delete_many"]
+    keys: list[str]
 
 
 class MapCheck(_Named):
@@ -76,11 +95,10 @@ class ValueSet(_WithValue):
     if_version: Version | None = None
 
 
-class ValueDelete(_Named):
+class ValueDelete(_Deletion):
     """Unset a value, which must be set."""
 
     op: Literal["value.delete"]
-    if_version: Version | None = None
 
 
 class CounterAdd(_Named):
@@ -122,6 +140,7 @@ class QueueAck(BaseModel, extra="forbid", strict=True):
 Write = (
     MapSet
     | MapDelete
+    | MapDeleteMany
     | MapCheck
     | ValueSet
     | ValueDelete
@@ -183,14 +202,16 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
             set_key = cluster.map(name, codec=codec).set
             return partial(set_key, key, value, ttl=ttl, if_version=version, lease=lease)
         case MapDelete():
-            return partial(cluster.map(name).delete, write.key, if_version=write.if_version)
+            return partial(cluster.map(name, codec=codec).delete, write.key, **write.conditions())
+        case MapDeleteMany():
+            return partial(cluster.map(name).delete_many, write.keys)
         case MapCheck():
             return partial(cluster.map(name).check, write.key, if_version=write.if_version)
         case ValueSet(ttl=ttl, if_version=version):
             set_value = cluster.value(name, codec=codec).set
             return partial(set_value, value, ttl=ttl, if_version=version, lease=lease)
         case ValueDelete():
-            return partial(cluster.value(name).delete, if_version=write.if_version)
+            return partial(cluster.value(name, codec=codec).delete, **write.conditions())
         case CounterAdd():
             return partial(cluster.counter(name).add, from_json(write.by))
         case CounterSet():
