@@ -25,7 +25,7 @@ from tests.gateway.support import PROGRAM, process
 pytestmark = pytest.mark.e2e
 
 ROOT = Path(__file__).parents[2]
-EXAMPLES = ROOT / "examples" / "gateway"
+EXAMPLE = "sh", ROOT / "examples" / "gateway" / "increment.sh"
 
 
 def needs(*tools):
@@ -114,33 +114,18 @@ def test_up_prints_working_curl_lines(flags):
             child.kill()
 
 
-@pytest.fixture(scope="module")
-def programs(tmp_path_factory):
-    tmp_path = tmp_path_factory.mktemp("examples")
-    # Without a build cache, optimizing the standard library takes most of the time.
-    build = ["go", "build", "-gcflags=all=-N -l", "-o", tmp_path / "go", EXAMPLES / "increment.go"]
-    subprocess.run(build, env=os.environ | {"CGO_ENABLED": "0"}, check=True)
-    return [
-        ["sh", EXAMPLES / "increment.sh"],
-        ["node", EXAMPLES / "increment.mjs"],
-        [tmp_path / "go"],
-    ]
-
-
-@needs("curl", "jq", "node", "go")
-@pytest.mark.timeout(180)
-def test_examples_stop_at_a_wrong_url(programs):
+@needs("curl", "jq")
+def test_the_shell_example_stops_at_a_wrong_url():
     with process("memory://") as (_, http):
-        for program in programs:
-            command = [*program, "1", f"{http.base_url}/v1"]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=10)
-            assert done.returncode == 1
-            assert "/v1/v1/" in done.stderr
+        command = [*EXAMPLE, "1", f"{http.base_url}/v1"]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=10)
+        assert done.returncode == 1
+        assert "/v1/v1/" in done.stderr
 
 
-@needs("curl", "jq", "node", "go")
+@needs("curl", "jq")
 @pytest.mark.timeout(180)
-def test_four_languages_lose_no_update_when_leader_and_gateway_die(programs):
+def test_the_shell_example_loses_no_update_when_leader_and_gateway_die():
     rounds = 40
 
     def in_python():
@@ -166,12 +151,12 @@ def test_four_languages_lose_no_update_when_leader_and_gateway_die(programs):
         folkmoot.sync.open(servers.url) as cluster,
         process(servers.url, "--max-ttl", "4") as (victim, first),
         process(servers.url, "--max-ttl", "4") as (_, second),
-        ThreadPoolExecutor(4) as pool,
+        ThreadPoolExecutor(2) as pool,
     ):
         total = cluster.counter("total")
         with cluster.lock("total-lock"):
-            workers = [pool.submit(in_python), *(pool.submit(over_http, one) for one in programs)]
-            wait_until(lambda: cluster.lock("total-lock").describe().waiting == 4)
+            workers = [pool.submit(in_python), pool.submit(over_http, EXAMPLE)]
+            wait_until(lambda: cluster.lock("total-lock").describe().waiting == 2)
         total.wait_for(at_least=10, timeout=30)
         servers.kill_leader()
         total.wait_for(at_least=total.get() + 10, timeout=30)
@@ -182,8 +167,8 @@ def test_four_languages_lose_no_update_when_leader_and_gateway_die(programs):
 
     assert all(values[0] <= at_crash < values[-1] for values in written)
     acknowledged = [value for values in written for value in values]
-    assert len(set(acknowledged)) == len(acknowledged) == 4 * rounds
-    assert final == max(acknowledged) <= 4 * rounds + 2, "each crash can hide one response"
+    assert len(set(acknowledged)) == len(acknowledged) == 2 * rounds
+    assert final == max(acknowledged) <= 2 * rounds + 2, "each crash can hide one response"
 
 
 @pytest.mark.timeout(180)

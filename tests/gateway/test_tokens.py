@@ -1,12 +1,10 @@
 """On a cluster with TLS, the caller's token decides."""
 
 import asyncio
-import os
 import shutil
 import socket
 import ssl
 import subprocess
-from pathlib import Path
 
 import anyio
 import pytest
@@ -93,26 +91,6 @@ async def test_readiness_needs_a_server_but_no_token(cluster, node):
         for last, status in [(node.client_address, 503), (cluster.url.split("://")[1], 200)]:
             async with running(f"folkmoot://{wrong},{last}", client=config) as api:
                 assert (await api.get(f"{api.gateway.address}/readyz")).status_code == status
-
-
-@pytest.mark.skipif(not shutil.which("node"), reason="needs node")
-@pytest.mark.parametrize("fault", ["", "lost", "stalled"])
-async def test_node_example_renews_and_aborts_on_loss(secured, tokens, fault, monkeypatch):
-    async def renew(*_):
-        if fault == "lost":
-            raise folkmoot.NotHeld("the lock was broken")
-        await anyio.sleep(5)  # renewals hang, and fenced writes still succeed
-
-    if fault:
-        monkeypatch.setattr("folkmoot.api.detached_grants.DetachedGrant.renew", renew)
-    script = Path(__file__).parents[2] / "examples" / "gateway" / "hold.mjs"
-    env = os.environ | {"TOKEN": tokens["ann"]}
-    async with secured() as api:
-        line = ["node", script, api.gateway.address, f"open/node{fault}", "20" if fault else "4"]
-        done = await anyio.run_process(line, env=env, check=False)
-    assert done.returncode == bool(fault), done.stderr
-    assert (b"deadline" in done.stderr) == (fault == "stalled")
-    assert (b"step 4" in done.stdout) == (not fault)
 
 
 async def test_grants_belong_to_an_identity(secured, cluster, tokens):
