@@ -605,6 +605,10 @@ def _(it: OutstandingCommands) -> None:
         assert waits == (session_id in it.waiting)
     assert it.size_bytes == sum(session.size_bytes for session in it.sessions.values())
     assert it.under_way_bytes == under_way
+    sessions = it.sessions.values()
+    counts = [([group.count for _, group in one.groups], one.routed) for one in sessions]
+    assert it.count == sum(sum(each) for each, _ in counts)
+    assert it.under_way_count == sum(sum(each[:routed]) for each, routed in counts)
     assert it.waiting.keys() <= it.sessions.keys()
 
 

@@ -60,6 +60,10 @@ link takes, nor holds up the heartbeats behind it.
 UNDER_WAY_BYTES = 4 << 20
 """So much is on its way to the log and back: what comes later, from any client, stands behind it.
 """
+UNDER_WAY_COMMANDS = 16_384
+"""The same in commands. A subscriber's acknowledgement waits behind them, so both bounds are a
+quarter of the events that a session keeps by default.
+"""
 BATCH_S = 0.05
 """A batch should be applied in this time ..."""
 UNDER_WAY_BATCHES = 5
@@ -99,6 +103,9 @@ class OutstandingCommands:
     timings: Timings = attrs.field(factory=Timings, kw_only=True)
     size_bytes: int = 0
     under_way_bytes: int = 0
+    count: int = 0
+    """The number of outstanding commands."""
+    under_way_count: int = 0
     batch_bytes: float = math.inf
     """How much of the latest commands is applied in BATCH_S."""
     sessions: dict[int, SessionCommands] = attrs.field(factory=dict)
@@ -131,8 +138,11 @@ class OutstandingCommands:
     @property
     def is_behind(self) -> bool:
         """Whether something is to be routed, and could be."""
-        has_room = self.under_way_bytes < self._under_way_bytes_max
+        has_room = self._has_room(self._under_way_bytes_max)
         return self._route is not None and bool(self.first or (self.waiting and has_room))
+
+    def _has_room(self, bytes_max: float) -> bool:
+        return self.under_way_bytes < bytes_max and self.under_way_count < UNDER_WAY_COMMANDS
 
     @property
     def _under_way_bytes_max(self) -> float:
@@ -161,6 +171,7 @@ class OutstandingCommands:
             self._has_left(session_id)
             self._take_back(gone)
             self.size_bytes -= gone.size_bytes
+            self.count -= sum([group.count for _, group in gone.groups])
         self.held.pop(session_id, None)
         self.closes.pop(session_id, None)
 
@@ -238,6 +249,7 @@ class OutstandingCommands:
         session.next_sequence += group.count
         session.size_bytes += len(group.payload)
         self.size_bytes += len(group.payload)
+        self.count += group.count
         if self.size_bytes > DECODED_BYTES_MAX:
             group.decoded = None
         if session_id not in self.held and session_id not in self.waiting:
@@ -269,9 +281,11 @@ class OutstandingCommands:
             size_bytes = len(group.payload)
             session.size_bytes -= size_bytes
             self.size_bytes -= size_bytes
+            self.count -= group.count
             if session.routed:
                 session.routed -= 1
                 self.under_way_bytes -= size_bytes
+                self.under_way_count -= group.count
             session.since = now
         if self.waiting and session.routed == len(groups):
             self._has_left(session_id)
@@ -319,7 +333,8 @@ class OutstandingCommands:
             return []
         taken = self._take_first() if self.first else []
         if self.waiting and not self.first:
-            if self.size_bytes <= ROUTE_BYTES and self.size_bytes <= self.batch_bytes:
+            is_small = self.size_bytes <= ROUTE_BYTES and self.size_bytes <= self.batch_bytes
+            if is_small and self.count <= UNDER_WAY_COMMANDS:
                 self._take_all(taken, now)
             else:
                 self._take_turns(taken, now)
@@ -346,6 +361,7 @@ class OutstandingCommands:
                 session.since = now
             for _, group in islice(session.groups, session.routed, None):
                 self.under_way_bytes += len(group.payload)
+                self.under_way_count += group.count
                 taken.append(group)
             session.routed = len(session.groups)
             if session_id in self.closes:
@@ -360,7 +376,7 @@ class OutstandingCommands:
         ]
         heapify(turns)
         end_bytes = min(self.under_way_bytes + ROUTE_BYTES, self._under_way_bytes_max)
-        while turns and self.under_way_bytes < end_bytes:
+        while turns and self._has_room(end_bytes):
             (its_round, _), number, session_id = turns[0]
             self._round = max(self._round, its_round)
             session = self.sessions[session_id]
@@ -370,6 +386,7 @@ class OutstandingCommands:
                 session.since = now
             session.routed += 1
             self.under_way_bytes += len(group.payload)
+            self.under_way_count += group.count
             taken.append(group)
             if session.routed < len(session.groups):
                 heapreplace(turns, (self._turn_of(session_id), number, session_id))
@@ -431,6 +448,7 @@ class OutstandingCommands:
 
     def _take_back(self, session: SessionCommands) -> None:
         """Nothing of a session is on its way any more."""
-        routed = islice(session.groups, session.routed)
-        self.under_way_bytes -= sum([len(group.payload) for _, group in routed])
+        for _, group in islice(session.groups, session.routed):
+            self.under_way_bytes -= len(group.payload)
+            self.under_way_count -= group.count
         session.routed = 0
